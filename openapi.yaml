@@ -482,6 +482,27 @@ paths:
         "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/streams/{stream}/table:
+    parameters:
+      - $ref: "#/components/parameters/stream"
+    get:
+      operationId: getTable
+      security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
+      tags: [streams]
+      summary: Get the columns and the status of a table
+      description: |
+        Returns the columns that a source has declared for the stream, and the status of its rows if the stream is a
+        table. Read the rows with the [routes of a view](#/paths/~1v1~1views~1{view}~1rows/get).
+      responses:
+        "200":
+          description: The status.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/TableStatus" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/streams/{stream}/tier:
     parameters:
       - $ref: "#/components/parameters/stream"
@@ -1928,10 +1949,11 @@ paths:
       operationId: listRows
       security: [{ token: [streams:read] }]
       tags: [views]
-      summary: List or follow the rows of a view
+      summary: List or follow the rows of a view or table
       description: |
         Returns a page of rows, sorted by the bytes of their keys. Each page shows the view at one moment. To filter or
-        sort rows, use the view as a table in [SQL](#/paths/~1v1~1sql/post).
+        sort rows, use the view as a table in [SQL](#/paths/~1v1~1sql/post). The name can also be that of a stream that
+        is a table.
 
         With `format=ndjson` or `format=csv`, the response has the values of all rows as of one moment.
 
@@ -1947,7 +1969,8 @@ paths:
           A change also has the other fields of a record. With `event=message`, this event is named `message`.
         - `ready` ends the snapshot. Your copy now equals the view at `cursor`, and the changes continue from there.
         - `status` reports that the view has stopped or is running again. Its `state` is `paused`, `failed`, `backoff`
-          or `running`, and it may have a `message`. It is not sent while the view keeps running.
+          or `running`, and it may have a `message`. It is also sent when its `warnings` change, which are those of a
+          page.
         - `problem` reports an error just before the server closes the connection.
         - `end` means that the view was deleted. A client that reconnects after this event receives 204.
 
@@ -1988,7 +2011,9 @@ paths:
                   cursor: { description: The position in the view's stream of changes at which this page was read., type: string }
                   view_state: { $ref: "#/components/schemas/StaleViewState" }
                   warnings:
-                    description: Present with `fresh=true` if an upstream query or view has stopped, so the rows may be stale.
+                    description: |
+                      Present if a source upstream is paused or has failed, or if the rows began with trimmed input. With
+                      `fresh=true`, also if an upstream query or view has stopped.
                     type: array
                     items: { type: string }
             application/x-ndjson:
@@ -4300,7 +4325,8 @@ paths:
           in: query
           description: |
             Dismisses a subscription's `dead_letters` and `records_dropped` for as long as the sum of its
-            `counts.dead_letters` and `counts.dropped` has this value.
+            `counts.dead_letters` and `counts.dropped` has this value. For a query or view, dismisses `query_rejecting`
+            until its `records_rejected` exceeds this value.
           schema: { type: integer, format: int64, minimum: 1, maximum: 1000000000000000 }
       responses:
         "204": { description: The loss is dismissed. The list of problems can take a few seconds to reflect that. }
@@ -5132,7 +5158,7 @@ components:
       description: Present only if the view is not running, so its rows may be stale.
       schema: { $ref: "#/components/schemas/StaleViewState" }
     RowWarnings:
-      description: A JSON array of strings. Present with `fresh=true` if an upstream query or view has stopped.
+      description: A JSON array of strings. Present if the rows may be stale or incomplete because of their input.
       schema: { type: string }
     StreamNextOffset:
       description: The offset at which to continue reading. Offsets are opaque, and sort as text.
@@ -5429,7 +5455,7 @@ components:
             `fork_source`, `fork`, `query_output` and `dead_letters` are streams. `webhook` and `consumer` are
             subscriptions. `other` stands for resources that the token may not see, or for those after the first 1,000.
           anyOf:
-            - enum: [fork_source, fork, query, query_output, view, dead_letters, source_connector, connector, webhook, consumer, other, http_caches, backups]
+            - enum: [fork_source, fork, query, query_output, view, table, dead_letters, source_connector, connector, webhook, consumer, other, http_caches, backups]
             - { type: string }
         name: { description: "Absent for `other`, `http_caches` and `backups`.", type: string }
         next_step: { description: How to remove the copy., type: string }
@@ -5455,6 +5481,46 @@ components:
         idle_ttl: { $ref: "#/components/schemas/StreamIdleTTL" }
         close_after: { $ref: "#/components/schemas/StreamCloseAfter" }
         tier: { $ref: "#/components/schemas/StreamTier" }
+        table: { $ref: "#/components/schemas/StreamIsTable" }
+    StreamIsTable:
+      description: |
+        Whether the stream is a table, which keeps the latest record of each key as a row, whatever its retention is.
+        Each record must then be JSON and have a key, and the value `null` deletes the row. A table stays a table.
+      type: boolean
+    TableStatus:
+      type: object
+      required: [table, columns]
+      properties:
+        table: { description: "Whether the stream is a table. If it is not, only `columns` follows.", type: boolean }
+        columns:
+          description: Empty unless a source has declared the columns.
+          type: array
+          items:
+            type: object
+            required: [name, type]
+            properties:
+              name: { type: string }
+              type: { description: "The type in the source, or else the JSON type.", type: [string, "null"] }
+        state: { description: "`starting`, `running`, `backoff`, or `unknown` if its node does not respond.", type: string }
+        complete:
+          description: False if records had been trimmed or lost when the table began, until its source has sent a snapshot.
+          type: boolean
+        rows: &optionalCount
+          anyOf: [{ $ref: "#/components/schemas/UInt64" }, { type: "null" }]
+        state_bytes: *optionalCount
+        lag:
+          description: The number of records that the rows do not include yet.
+          anyOf: [{ $ref: "#/components/schemas/UInt64" }, { type: "null" }]
+        records_rejected:
+          description: The number of records without a key or a JSON value, which are no rows.
+          anyOf: [{ $ref: "#/components/schemas/UInt64" }, { type: "null" }]
+        last_error:
+          type: [object, "null"]
+          properties:
+            message: { type: string }
+            at: { $ref: "#/components/schemas/Time" }
+        node: { description: The node that keeps the rows., type: [string, "null"] }
+        warnings: { type: array, items: { type: string } }
     StreamPatch:
       type: object
       additionalProperties: false
@@ -5475,6 +5541,7 @@ components:
         idle_ttl: { $ref: "#/components/schemas/StreamIdleTTL" }
         close_after: { $ref: "#/components/schemas/StreamCloseAfter" }
         tier: { $ref: "#/components/schemas/StreamTier" }
+        table: { $ref: "#/components/schemas/StreamIsTable" }
     SQLResult:
       type: object
       required: [columns, rows, row_count, scanned, elapsed, warnings]
@@ -6112,6 +6179,7 @@ components:
           anyOf:
             - { $ref: "#/components/schemas/TierResponse" }
             - { type: "null" }
+        table: { description: Present and true if the stream is a table., type: boolean }
         content_type: { description: Present only if the stream has a fixed content type., type: string }
         expires_at: { description: Present only if the stream expires at a time., $ref: "#/components/schemas/Time" }
         close_after: { description: Present only if the stream closes when its writer is silent., $ref: "#/components/schemas/Duration" }
@@ -6206,9 +6274,9 @@ components:
               `subscription_blocked`, `subscription_stuck`, `lag_growing`, `dead_letters`, `records_dropped`,
               `records_missed` and `filter_matches_nothing`. Failed and missed records stay listed until they are
               replayed or dismissed.
-            - `query` and `view`: `query_failed`, `query_retrying`, `query_lagging`, `query_input_paused` and
-              `query_rejecting` (at least 10% and at least 5 of the last 1,000 records were rejected; listed for up to
-              24 hours).
+            - `query` and `view`: `query_failed`, `query_retrying`, `query_lagging`, `query_input_paused`,
+              `query_column_changed` and `query_rejecting` (at least 10% and at least 5 of the last 1,000 records were
+              rejected; listed until it is dismissed, or for 24 hours if there is a dead-letter stream).
             - `inbox`: `inbox_rejecting` (5 consecutive requests were rejected; ends with the next accepted event) and
               `inbox_stream_unusable` (its stream is deleted, expired, closed or a view).
             - `connector`: `connector_failed`, `connector_retrying`, `connector_lagging`, `filter_matches_nothing`, `copy_differs`,
@@ -6217,7 +6285,8 @@ components:
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down`, `node_unreachable`, `pool_missing`,
               `pools_full`, `pools_degraded`, `nats_version_unsafe`, `bucket_unavailable`, `bucket_fenced`,
               `takeover_failed`, `uploads_unrecovered`, `retention_suspended` and `tier_snapshot_failing`.
-            - `stream`: `stream_full` (its storage quota rejects appends), `tier_failing` and `erasure_stuck`.
+            - `stream`: `stream_full` (its storage quota rejects appends), `tier_failing` and `erasure_stuck`. A table can also
+              have `table_incomplete`, `query_retrying`, `query_lagging` and `query_rejecting`.
             - `nats_server`: `nats_server_down` and `nats_server_catching_up`.
 
             `shard_unreadable` belongs to the stream, subscription, query, view or connector whose shard or journal cannot

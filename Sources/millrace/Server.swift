@@ -358,6 +358,7 @@ extension Configuration {
     settings.catalogLimits.shortStreamShardsMax = shortStreamShardsMax
     settings.catalogLimits.subscriptionsMax = subscriptionsMax
     settings.catalogLimits.queriesPerNodeMax = sql.queriesMax
+    settings.catalogLimits.tablesMax = sql.tablesMax
     if let idempotencyKeysMax {
       settings.shardLimits.idempotencyKeysMax = idempotencyKeysMax
     } else {

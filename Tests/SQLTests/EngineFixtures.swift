@@ -59,9 +59,10 @@ final class MemoryHost: StatementHost {
     }
   }
 
-  func open(stream: String) throws(SQLError) {
+  func open(stream: String) throws(SQLError) -> [DeclaredColumn] {
     opened.append(stream)
     guard streams[stream] != nil else { throw SQLError(.unknownStream, "No stream \(stream).") }
+    return []
   }
 
   func next(_ scan: TableScan) -> ScanBatch? {

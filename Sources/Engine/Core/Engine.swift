@@ -46,6 +46,7 @@ public final class Engine: Sendable {
   let queryChanges: QueryChanges
   let queryCalls = WatcherBox<QueryCallHandler>()
   let stateSizeSource = WatcherBox<StateSizeSource>()
+  let tablePositionSource = WatcherBox<TablePositionSource>()
   let runEpochs = RunEpochs()
   private let isStopping = Atomic<Bool>(false)
   package let chunkCacheBudget = CacheBudget()

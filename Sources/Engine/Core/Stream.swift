@@ -12,6 +12,8 @@ public struct StreamSpec: Sendable, Equatable {
   package var tier: TierPolicy?
   /// The name of the token that created the stream. Nil if authentication was off, or before version 0.3.
   package var createdBy: String?
+  /// Nil unless a source has declared them.
+  package var columns: StreamColumns?
   public init(
     shardCount: Int = 1, retention: Retention = Retention(age: .seconds(7 * 86_400), bytes: nil),
     labels: [String: String] = [:], limits: Limits = [:]
@@ -57,6 +59,7 @@ public struct StreamFields: Sendable, Equatable {
   package var lifecycle = LifecycleFields()
   /// The local window of a tiered stream, where nil turns tiering off.
   package var tierLocal: Field<Duration?> = .absent
+  package var isTable: Field<Bool> = .absent
   /// Applies only to a new stream.
   package var createdBy: String?
   public init() {}
@@ -77,6 +80,8 @@ public final class Stream: Sendable {
   public let restores: RestoreHistory
   /// The view whose changes this stream holds. Nothing else may append to such a stream.
   package let view: ContinuousQuery?
+  /// Keeps the current row of each key, if the stream is declared as a table.
+  package let table: ContinuousQuery?
   /// When the expiry was set. With an idle TTL, it advances to the time of a recent use.
   package let usedAt: Timestamp
   /// Nil unless the stream is in the catalog.
@@ -96,10 +101,11 @@ public final class Stream: Sendable {
   init(
     name: String, incarnation: UInt64, spec: StreamSpec, createdAt: Timestamp, revision: Revision,
     shards: [Shard], quota: Quota?, restores: RestoreHistory, view: ContinuousQuery? = nil,
-    usedAt: Timestamp? = nil,
+    table: ContinuousQuery? = nil, usedAt: Timestamp? = nil,
     schedule: ExpirySchedule? = nil, erasures: StreamErasures? = nil
   ) {
     self.view = view
+    self.table = table
     self.usedAt = usedAt ?? createdAt
     self.schedule = schedule
     self.erasures = erasures
@@ -127,6 +133,9 @@ public final class Stream: Sendable {
       name: name, incarnation: 0, spec: spec, createdAt: Timestamp(milliseconds: 0),
       revision: Revision(0), shards: [shard])
   }
+
+  /// The view or table whose rows the stream's records add up to.
+  package var rows: ContinuousQuery? { view ?? table }
 
   public var version: EntryVersion {
     EntryVersion(incarnation: incarnation, revision: revision)

@@ -57,16 +57,23 @@ package struct RetentionSweeper: Sendable {
       guard expired(shard, policy, engine) != nil else { continue }
       let owner = engine.owner(of: shard)
       if engine.isClustered, !owner.isOpen { opened += 1 }
-      owner.whenOpen { [lane] result in
+      owner.whenOpen { result in
         // What the store knew of a closed shard may have been outdated.
         guard result.failure == nil, let before = expired(shard, policy, engine) else { return }
-        owner.trim(before: before, on: lane) { result in
-          guard case .success(let earliest) = result else { return }
-          engine.router?.announceTrim(of: shard, earliest: earliest, on: lane) {}
+        engine.findTrimLimit(of: shard, in: stream, on: lane) { limit in
+          trim(shard, before: min(before, limit), engine)
         }
       }
     }
     return opened
+  }
+
+  private func trim(_ shard: Shard, before: Offset, _ engine: Engine) {
+    guard before > shard.earliest, !shard.isRemoved, engine.home(of: shard) == .here else { return }
+    engine.owner(of: shard).trim(before: before, on: lane) { [lane] result in
+      guard case .success(let earliest) = result else { return }
+      engine.router?.announceTrim(of: shard, earliest: earliest, on: lane) {}
+    }
   }
 
   private func expired(_ shard: Shard, _ policy: Retention, _ engine: Engine) -> Offset? {

@@ -42,6 +42,9 @@ enum Routes {
       "GET", "/v1/streams/{stream}/erasures/{erasure}", "getErasure", ErasureHandlers.get,
       .refreshesCatalog, on: .stream, needs: .inspectErasures),
     Route(
+      "GET", "/v1/streams/{stream}/table", "getTable", async: TableHandler.get, .refreshesCatalog,
+      on: .stream, needs: .anyOfStreams),
+    Route(
       "GET", "/v1/streams/{stream}/tier", "getTier", async: TierHandler.get, .refreshesCatalog,
       on: .stream, needs: .anyOfStreams),
     Route(

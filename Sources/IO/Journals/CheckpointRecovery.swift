@@ -17,6 +17,8 @@ package struct CheckpointRecovery {
   package private(set) var journalEnd = Offset.zero
   /// The parts of the latest complete group in the journal.
   private(set) var group: [RunJournal.Entry] = []
+  /// Whether the last commit may have reached only some of its targets.
+  package var endsWithGroup: Bool { !group.isEmpty }
   private var pendingParts: [RunJournal.Entry] = []
 
   /// Adds journal entries. The caller must add all of them, in order.

@@ -40,6 +40,8 @@ package final class SequencedAppender {
   /// Whether the shard has a batch from this run. Until then it would accept any sequence as the first.
   private var isEstablished = false
   private var failure: AppendError?
+  /// The offset after the last frame whose reply has been called.
+  private(set) var end = Offset.zero
 
   init(to shard: Shard, engine: Engine, on executor: any Executor) {
     self.shard = shard
@@ -107,6 +109,7 @@ package final class SequencedAppender {
     while let first = entries.first, let outcome = first.outcome {
       entries.removeFirst()
       sent -= 1
+      end = max(end, outcome.offsets.upperBound)
       first.reply(.success(outcome))
     }
   }

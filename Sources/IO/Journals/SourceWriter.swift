@@ -37,7 +37,7 @@ package final class SourceWriter {
   private var queue = Queue(groupBytesMax: SourceWriter.groupBytesMax)
   private let allowsDirectCommits: Bool
   private var positions: [UInt64: ByteBuffer] = [:]
-  private var lastCommit: UInt64
+  package private(set) var lastCommit: UInt64
   /// The latest durable commit and the source's position after it.
   private var durable: (commit: UInt64, position: ByteBuffer?)
   /// A state that arrived after the last commit and has no records.
@@ -50,6 +50,9 @@ package final class SourceWriter {
   private var whenIdle: (() -> Void)?
   private var runFinished: RunCheckpoint.Finished?
   private var hasFailed = false
+  /// Whether a group is being copied, so that readers may see only a part of it.
+  package private(set) var isCopying = false
+  private var afterCopy: [() -> Void] = []
 
   /// - Parameter allowsDirectCommits: Whether a commit of one frame may bypass the journal.
   package init(
@@ -71,6 +74,16 @@ package final class SourceWriter {
   package var bytes: Int { queue.bytes }
   /// The metadata with which to build the frames for `commit`.
   package var extras: FrameExtras { journal.extras }
+
+  package var lastDurableCommit: UInt64 { durable.commit }
+
+  /// Calls `then` as soon as no group is being copied, or when the writer fails.
+  package func whenNotCopying(_ then: @escaping () -> Void) {
+    if isCopying, !hasFailed { afterCopy.append(then) } else { then() }
+  }
+
+  /// An offset at or after the end of the durable commits in a target. Unless `isCopying`, it divides no commit.
+  package func end(of shard: Shard) -> Offset { max(shard.tail, appenders[shard.id]?.end ?? .zero) }
 
   /// Commits `frames` together with `states`, the position to resume from. Commits become durable in call order.
   package func commit(_ frames: [TargetFrame], _ states: ByteBuffer) {
@@ -161,6 +174,7 @@ package final class SourceWriter {
         case .success(let appended):
           written.append(appended.offsets)
           guard written.count == count else { return }
+          isCopying = true
           willCopy()
           let (start, end) = (written[0].lowerBound, appended.offsets.upperBound)
           copy((written.dropFirst(stateParts).first?.lowerBound ?? end)..<end, []) { [self] in
@@ -216,7 +230,8 @@ package final class SourceWriter {
     queue.finish(commits)
     durable = (last.number, positions[last.number])
     for commit in commits { positions[commit.number] = nil }
-    isJournaled = false
+    (isJournaled, isCopying) = (false, false)
+    for then in exchange(&afterCopy, with: []) { then() }
     committed(records, commits.reduce(0) { $0 + $1.bytes })
     start()
     settleIfIdle()
@@ -274,6 +289,7 @@ package final class SourceWriter {
   package func abandon() {
     hasFailed = true
     journalTimer?.cancel()
+    for then in exchange(&afterCopy, with: []) { then() }
   }
 
   private func fail(_ failure: CheckpointFailure) {

@@ -4,6 +4,7 @@
 // A run gets its steps from a `StepSource`, has a SQL worker evaluate them, and commits them like a source connector.
 import EngineCore
 import NIOCore
+import RunJournals
 import Synchronization
 import Wire
 
@@ -17,6 +18,8 @@ package final class Queries: Sendable {
   let adoptReplacement: Adoption
   /// While this is set, no step is committed, because quotas do not include all states yet.
   let isMeasuringStates = Atomic(false)
+  let sourceProgressProvider = Mutex<SourceProgressProvider?>(nil)
+  private let inputWarnings = InputWarnings()
 
   package var engine: Engine { services.engine }
   package var runner: any ContinuousRunner { services.runner }
@@ -36,7 +39,10 @@ package final class Queries: Sendable {
 
   /// Starts all existing queries and views, and watches for changes.
   package func start() {
-    engine.handleQueryCalls { [weak placement] message, executor, reply in
+    engine.handleQueryCalls { [weak self, weak placement] message, executor, reply in
+      if let self, let call = SourceCall(message) {
+        return answer(call) { progress in executor.execute { reply(SourceCall.encode(progress)) } }
+      }
       if let placement, let call = SummaryCall(message) {
         return placement.answer(call) { summaries in
           executor.execute { reply(SummaryCall.encode(summaries)) }
@@ -50,6 +56,10 @@ package final class Queries: Sendable {
     engine.provideStateSizes { [weak self] queries, executor, then in
       guard let self else { return then() }
       summaries(of: queries, on: executor) { _ in then() }
+    }
+    engine.provideTablePositions { [weak self] table, executor, reply in
+      guard let self else { return reply(nil) }
+      positions(of: table, on: executor) { reply($0?.position?.offsets.first) }
     }
     placement.start()
   }
@@ -87,16 +97,16 @@ package final class Queries: Sendable {
     _ settings: QuerySettings, on executor: any Executor,
     reply: @escaping @Sendable (Result<ContinuousPlan, SQLError>) -> Void
   ) {
-    var definition = settings.definition
-    if definition.kind == .view {
-      definition.views = engine.queries(.view, prefix: "", after: nil, limit: .max).map(\.name)
+    let definition = engine.declaringInputs(of: settings.definition)
+    runner.validate(definition) { [engine] result in
+      executor.execute { reply(result.map { engine.declaringInputs(of: $0, definition) }) }
     }
-    runner.validate(definition) { result in executor.execute { reply(result) } }
   }
 
   /// A view's stream repeats a row whenever it changes, so aggregating or windowing it would count rows many times.
   package func misusedView(in plan: ContinuousPlan) -> CatalogError? {
-    let sources = plan.inputs.filter { $0.role != .latest && !$0.isTable }.map(\.stream)
+    let sources = plan.inputs.filter { !$0.readsRows && !$0.table.hasSuffix(HistoryName.suffix) }
+      .map(\.stream)
     guard let name = sources.first(where: { engine.stream(named: $0)?.view != nil }) else {
       return nil
     }
@@ -117,6 +127,11 @@ package final class Queries: Sendable {
     guard var status = placement.status(of: query) else { return nil }
     let tails = query.spec.inputs.map { engine.stream(of: $0.stream)?.shards.map(\.tail) ?? [] }
     status.lag = status.position?.lag(behind: tails)
+    if query.currentInputs.contains(where: { engine.stream(of: $0.stream)?.spec.columns != nil }),
+      let settings = StoredSettings(of: query) {
+      status.changedColumns = ChangedColumn.all(
+        in: status.inputs, of: query, settings.current.definition, engine)
+    }
     return status
   }
 
@@ -227,11 +242,33 @@ package final class Queries: Sendable {
 
   // MARK: Rows
 
-  /// Reads rows of a view, on any node. A snapshot is lost if the view restarts, and the next page then has other
-  /// `changes`.
+  /// Replies on `executor` with the reasons why a view or table may differ from the data that feeds it.
+  package func findWarnings(
+    about view: ContinuousQuery, on executor: any Executor,
+    reply: @escaping @Sendable ([String]) -> Void
+  ) {
+    inputWarnings.find(about: view, self, on: executor, reply: reply)
+  }
+
+  /// Reads rows of a view or table, on any node. A snapshot is lost if the view restarts, and the next page then has
+  /// other `offsets`.
   /// - Parameter fresh: Whether to wait until the view includes every record that was appended before this call,
   ///   also to the inputs of the queries and views that feed it.
   package func rows(
+    of view: ContinuousQuery, _ request: RowsRequest, fresh: Bool, on executor: any Executor,
+    reply: @escaping @Sendable (Result<ViewRows, RowsFailure>) -> Void
+  ) {
+    readRows(of: view, request, fresh: fresh, on: executor) { [self] result in
+      guard case .success(let page) = result else { return reply(result) }
+      findWarnings(about: view, on: executor) { warnings in
+        var page = page
+        page.inputWarnings = warnings
+        reply(.success(page))
+      }
+    }
+  }
+
+  private func readRows(
     of view: ContinuousQuery, _ request: RowsRequest, fresh: Bool, on executor: any Executor,
     reply: @escaping @Sendable (Result<ViewRows, RowsFailure>) -> Void
   ) {
@@ -285,15 +322,11 @@ package final class Queries: Sendable {
         var starts: [(offsets: [Offset], isSeeded: Bool)] = []
         for (index, result) in results.enumerated() {
           starts.append(
-            (
-              try result.get(),
-              (plan.inputs[index].role == .latest || plan.inputs[index].isTable)
-                && streams[index].view != nil
-            ))
+            (try result.get(), plan.inputs[index].readsRows && streams[index].rows != nil))
         }
         let source = StepSource(
-          settings.definition, plan, streams: streams, at: InputPosition(starts: starts),
-          endsAtTails: endsAtTails, services: services, on: executor
+          settings.adopting(plan).definition, plan, streams: streams,
+          at: InputPosition(starts: starts), endsAtTails: endsAtTails, services: services, on: executor
         ) { [placement] in placement.rows(of: $0, $1, isFresh: $2, on: executor, reply: $3) }
         reply(.success(source))
       } catch {

@@ -76,7 +76,7 @@ struct QueryFailure: Error, Equatable {
   /// Skipping would keep deleted rows, while a reset loses nothing of that view.
   static func missedChanges(of view: String) -> QueryFailure {
     QueryFailure(
-      message: "Changes of the view \"\(view)\" were trimmed before they were read. Use :reset to "
+      message: "Changes of \"\(view)\" were trimmed before they were read. Use :reset to "
         + "start over with its current rows.", remedy: .reset, skip: .gap)
   }
 

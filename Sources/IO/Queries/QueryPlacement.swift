@@ -235,7 +235,7 @@ package final class QueryPlacement: Sendable {
         return reply(.failure(.unavailable(reason)))
       }
       executor.schedule(after: .milliseconds(20)) { [self] in
-        let current = engine.output(of: view)?.view ?? view
+        let current = engine.output(of: view)?.rows ?? view
         rows(of: current, request, isFresh: isFresh, until: deadline, on: executor, reply: reply)
       }
     }
@@ -275,7 +275,7 @@ package final class QueryPlacement: Sendable {
   /// Handles another node's call, and replies on `executor`.
   func answer(_ call: RowsCall, on executor: any Executor, reply: @escaping RowsReply) {
     let deliver: RowsReply = { result in executor.execute { reply(result) } }
-    guard let view = engine.query(.view, named: call.view), view.incarnation == call.incarnation
+    guard let view = engine.stream(named: call.view)?.rows, view.incarnation == call.incarnation
     else {
       return deliver(.failure(.interrupted("The node that runs the view does not know it yet.")))
     }
@@ -283,7 +283,7 @@ package final class QueryPlacement: Sendable {
     case .read(let request, let isFresh): readHere(view, request, isFresh: isFresh, reply: deliver)
     case .release(let snapshot):
       withRunner(of: view) { $0?.release(snapshot: snapshot) }
-      deliver(.success(ViewRows(rows: [], hasMore: false, changes: .zero)))
+      deliver(.success(ViewRows(rows: [], hasMore: false, offsets: [.zero])))
     }
   }
 

@@ -184,7 +184,8 @@ final class QueryRun {
   private func openJournal() {
     let deadLetters = deadLetters
     claimedDeadLetters = deadLetters?.use
-    let streams = [output, deadLetters?.name == output?.name ? nil : deadLetters]
+    let streams =
+      query.kind == .table ? [] : [output, deadLetters?.name == output?.name ? nil : deadLetters]
     // A reset does not hide the previous generation's position, because a view must first remove its rows.
     RunOpener.begin(
       JournalOwner(query, engine: engine), generation: 0,
@@ -318,7 +319,8 @@ final class QueryRun {
       return fail(error)
     }
     phase = .reading
-    source?.skipsGaps = skip == .gap
+    // Retention waits for a table, so a gap has only records that expired while it was being declared.
+    source?.skipsGaps = skip == .gap || query.kind == .table
     source?.replaysChanges = query.kind == .query && progress.generation > 0
     let share = engine.sharedBudget(of: query)?.stepBytes ?? .max
     source?.stepBytes = min(stepBytes, max(share, services.tuning.smallStepBytes))
@@ -328,7 +330,7 @@ final class QueryRun {
       case .step(let step): evaluate(step, after: progress)
       case .failed(.trimmed(let stream, _, _))
       where query.kind == .view && plan?.inputs[0].isTable == true
-        && engine.stream(named: stream)?.view != nil:
+        && engine.stream(named: stream)?.rows != nil:
         fail(.missedChanges(of: stream))
       case .failed(let failure): fail(QueryFailure(failure))
       case .caughtUp:
@@ -340,7 +342,9 @@ final class QueryRun {
   }
 
   func reportIfCaughtUp() {
-    guard let caughtUp, hasStepped, let time = source?.planner.completeUntil else { return }
+    guard let caughtUp, hasStepped, let time = source?.planner.completeUntil,
+      source?.planner.isUnpublished == false
+    else { return }
     if phase == .idle || time > services.clock.now.milliseconds - 1000 { caughtUp() }
   }
 
@@ -447,8 +451,11 @@ final class QueryRun {
     var skips = source.skipped.map(\.message) + [result.skippedWindow].compactMap { $0 }
     source.skipped = []
     let changesState = !result.changes.isEmpty || result.sweep != nil
-    // Write a skip to the journal at once, because a later run would not repeat it.
-    if changesState || !skips.isEmpty { frames.add(state: result.changes) }
+    // Write a skip to the journal at once, because a later run would not repeat it. So too the position of a table,
+    // because retention may then delete the records before it.
+    if changesState || !skips.isEmpty || query.kind == .table && counts.recordsIn > 0 {
+      frames.add(state: result.changes)
+    }
     keylessShard += 1
     frames.add(output: result.output, to: output, keylessShard: keylessShard)
     let changes = result.output.count - frames.oversized.count
@@ -460,8 +467,9 @@ final class QueryRun {
     skips += try dropOversized(in: frames)
     try checkIsOpen(output, role: "output", for: frames)
     if let deadLetters { try checkIsOpen(deadLetters, role: "dead-letter", for: frames) }
-    let holds = try reserveStorage(
-      for: frames, in: [output, deadLetters].compactMap { $0 }, growingTo: result.size)
+    // A quota stops the appends to a table instead, because retention cannot free space until the table has them.
+    let charged = query.kind == .table ? [] : [output, deadLetters].compactMap { $0 }
+    let holds = try reserveStorage(for: frames, in: charged, growingTo: result.size)
 
     var progress = before
     progress.input = source.position

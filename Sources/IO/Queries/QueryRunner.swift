@@ -153,7 +153,8 @@ package final class QueryRunner {
     // A large step may never fit, although the quota has room for some of its records.
     if reason.exceededQuota != nil, couldBeSmaller { return start(withSmallSteps: true) }
     if failure == nil { report(reason) }
-    if reason.isTemporary {
+    // A table cannot be resumed, so it keeps trying until a limit has been raised.
+    if reason.isTemporary || query.kind == .table {
       setback = reason
       retries += 1
       services.totals.count(\.retries)
@@ -264,6 +265,7 @@ package final class QueryRunner {
         at: services.clock.now)
     }
     (status.position, status.counts, status.size) = (progress.input, progress.counts, size)
+    status.inputs = plan?.inputs ?? []
     status.notes = warnings + [lastSkip, lastRejection].compactMap { $0 }
     query.stateSize.bytes = plan?.isStateless == true ? 0 : size.bytes
   }
@@ -296,13 +298,17 @@ package final class QueryRunner {
   private func serveReads() {
     guard readHold == nil else { return }
     let (stop, state) = (standstill, status.state)
-    if let session = run?.readableSession, let position = run?.progress?.input {
+    func commit(_ progress: QueryProgress) -> RowReads.TableCommit? {
+      query.kind == .table ? RowReads.TableCommit(progress) : nil
+    }
+    if let session = run?.readableSession, let progress = run?.progress {
       let isCurrent = run?.hasStepped == true || stop != nil
       // The first step switches to the rows of a new statement.
       guard isCurrent || query.statementNumber == 0 || state.isStale else { return }
-      reads.serve(from: session, in: state, at: isCurrent ? position : nil, stoppedBecause: stop)
-    } else if let session = standby?.session {
-      reads.serve(from: session, in: state, at: nil, stoppedBecause: stop)
+      let position = isCurrent && run?.planner?.isUnpublished != true ? progress.input : nil
+      reads.serve(from: session, commit(progress), in: state, at: position, stoppedBecause: stop)
+    } else if let session = standby?.session, case .loaded(let progress, _) = standby?.phase {
+      reads.serve(from: session, commit(progress), in: state, at: nil, stoppedBecause: stop)
     } else if run == nil, let reason = standby?.failure,
       failure != nil || setback?.isShortage == true
     {

@@ -33,12 +33,12 @@ package struct QuerySettings: Sendable, Equatable {
     let own: [String] =
       switch kind {
       case .query: Self.queryFields
-      case .view: Self.viewFields
+      case .view, .table: Self.viewFields
       case nil: Self.queryFields + Self.viewFields
       }
     let fields = try Fields(body, at: "", allowing: Self.sharedFields + own)
     guard let sql = try fields.text("sql") else { throw fields.missing("sql") }
-    definition = ContinuousDefinition(kind: kind.map { $0 == .view ? .view : .query }, sql: sql)
+    definition = ContinuousDefinition(kind: kind.map { $0 == .query ? .query : .view }, sql: sql)
     definition.joins = try Self.joins(in: fields)
     definition.window = try Self.window(in: fields)
     definition.windowFilter = try fields.object("window", allowing: nil)?.text("where")

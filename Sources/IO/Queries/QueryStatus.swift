@@ -17,12 +17,12 @@ package struct QueryStatus: Sendable {
     package var isStale: Bool { self != .starting && self != .running }
 
     /// Returns nil unless the state is stale.
-    package func warning(aboutView name: String) -> String? {
+    package func warning(aboutView name: String, kind: ContinuousQuery.Kind = .view) -> String? {
       guard isStale else { return nil }
       let condition =
         self == .paused
         ? "is paused" : self == .failed ? "has failed" : "is retrying after an error"
-      return "The view \"\(name)\" \(condition), so its rows may be out of date."
+      return "The \(kind.rawValue) \"\(name)\" \(condition), so its rows may be out of date."
     }
   }
 
@@ -56,6 +56,9 @@ package struct QueryStatus: Sendable {
   var fields = FieldObservations()
   /// The plan's warnings, and the latest skip and rejection.
   var notes: [String] = []
+  /// The inputs of the plan, which are empty until the state has been opened.
+  var inputs: [ContinuousPlan.Input] = []
+  package var changedColumns: [ChangedColumn] = []
 
   package init() {}
 
@@ -69,7 +72,9 @@ package struct QueryStatus: Sendable {
     }
   }
 
-  package var warnings: [String] { notes + fields.warnings.filter { !notes.contains($0) } }
+  package var warnings: [String] {
+    changedColumns.map(\.message) + notes + fields.warnings.filter { !notes.contains($0) }
+  }
 }
 
 /// The part of a status that other nodes need.

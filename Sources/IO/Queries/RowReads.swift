@@ -1,4 +1,5 @@
 // Holds the reads of a view's rows until the view can serve them, and the snapshots that they pin.
+import EngineCore
 import StorageCore
 import Wire
 
@@ -7,18 +8,31 @@ package struct ViewRows: Sendable {
   package var rows: [OutputRecord]
   /// Whether rows follow the last one of a page.
   package var hasMore: Bool
-  /// The offset in the view's stream of the first change that the rows do not include.
-  package var changes: Offset
+  /// For each shard of the view's or table's stream, the offset of the first change that the rows do not include.
+  package var offsets: [Offset]
   /// The view's state at the time of the read.
   package var state = QueryStatus.State.running
   /// Whether a query or view that feeds this one is stopped. Only a fresh read finds that out.
   package var hasStoppedUpstream = false
+  /// The result of `Queries.findWarnings`.
+  package internal(set) var inputWarnings: [String] = []
 
-  /// The warning names no upstream query, because the client may not be allowed to see it.
-  package func warning(aboutView name: String) -> String? {
-    guard hasStoppedUpstream, !state.isStale else { return state.warning(aboutView: name) }
-    return "A query or view that feeds the view \"\(name)\" is paused or has failed, so its rows "
-      + "may be out of date."
+  /// Whether the rows include all changes before `others`.
+  package func includes(_ others: [Offset]) -> Bool { zip(offsets, others).allSatisfy(>=) }
+
+  /// The reasons why the rows may be outdated or incomplete, other than `state`. They name no upstream resource,
+  /// because the client may not be allowed to see it.
+  package func upstreamWarnings(about view: ContinuousQuery) -> [String] {
+    guard hasStoppedUpstream, !state.isStale else { return inputWarnings }
+    return [
+      "A query or view that feeds the \(view.kind.rawValue) \"\(view.name)\" is paused or has "
+        + "failed, so its rows may be out of date."
+    ] + inputWarnings
+  }
+
+  package func warnings(about view: ContinuousQuery) -> [String] {
+    [state.warning(aboutView: view.name, kind: view.kind)].compactMap { $0 }
+      + upstreamWarnings(about: view)
   }
 }
 
@@ -51,6 +65,22 @@ final class RowReads {
     var reply: @Sendable (Result<ViewRows, RowsFailure>) -> Void
   }
 
+  /// A commit of a table. Its state file does not have the offsets, because they also advance without a change.
+  struct TableCommit: Sendable {
+    let offsets: [Offset]
+    let step: Int64
+
+    init(_ progress: QueryProgress) {
+      (offsets, step) = (progress.input.tables[0].offsets, progress.version.step)
+    }
+  }
+
+  private struct Snapshot {
+    var session: any ContinuousSession
+    var timer: ScheduledJob
+    var commit: TableCommit?
+  }
+
   private static let waitingMax = 10_000
   /// A snapshot is released after this long without a read, because the node that uses it may have died.
   private static let snapshotIdleMax = Duration.seconds(120)
@@ -60,7 +90,7 @@ final class RowReads {
   /// In order of deadline.
   private var waiting: [(read: Read, deadline: Duration)] = []
   private var timer: ScheduledJob?
-  private var snapshots: [Int: (session: any ContinuousSession, timer: ScheduledJob)] = [:]
+  private var snapshots: [Int: Snapshot] = [:]
 
   init(services: QueryServices, on executor: any Executor) {
     self.services = services
@@ -77,16 +107,18 @@ final class RowReads {
   }
 
   /// Runs the reads whose tails `position` has reached. Without a position, only those without tails run.
-  /// - Parameter stop: Set if the position will not advance, which fails the other reads.
+  /// - Parameters:
+  ///   - commit: The session's last commit, if it belongs to a table.
+  ///   - stop: Set if the position will not advance, which fails the other reads.
   func serve(
-    from session: any ContinuousSession, in state: QueryStatus.State, at position: InputPosition?,
-    stoppedBecause stop: RowsFailure?
+    from session: any ContinuousSession, _ commit: TableCommit?, in state: QueryStatus.State,
+    at position: InputPosition?, stoppedBecause stop: RowsFailure?
   ) {
     let all = waiting
     waiting = []
     for entry in all {
       if entry.read.tails.isEmpty || position?.hasReached(entry.read.tails) == true {
-        run(entry.read, in: session, state)
+        run(entry.read, in: session, commit, state)
       } else if let stop {
         entry.read.reply(.failure(stop))
       } else {
@@ -103,25 +135,35 @@ final class RowReads {
   }
 
   func release(snapshot: Int) {
-    guard let (session, timer) = snapshots.removeValue(forKey: snapshot) else { return }
-    timer.cancel()
-    session.release(snapshot: snapshot)
+    guard let pinned = snapshots.removeValue(forKey: snapshot) else { return }
+    pinned.timer.cancel()
+    pinned.session.release(snapshot: snapshot)
   }
 
-  private func run(_ read: Read, in session: any ContinuousSession, _ state: QueryStatus.State) {
+  private func run(
+    _ read: Read, in session: any ContinuousSession, _ latest: TableCommit?,
+    _ state: QueryStatus.State
+  ) {
+    let pinned = read.request.snapshot.flatMap { snapshots[$0] }
+    let commit = pinned?.session === session ? pinned?.commit : latest
     if let snapshot = read.request.snapshot {
-      snapshots[snapshot]?.timer.cancel()
+      pinned?.timer.cancel()
       let release = executor.confine { [weak self] (_: Void) in self?.release(snapshot: snapshot) }
-      snapshots[snapshot] = (
-        session, executor.schedule(after: Self.snapshotIdleMax) { release(()) }
-      )
+      let timer = executor.schedule(after: Self.snapshotIdleMax) { release(()) }
+      snapshots[snapshot] = Snapshot(session: session, timer: timer, commit: commit)
     }
     session.rows(read.request) { result in
-      read.reply(
-        result.map {
-          ViewRows(rows: $0.rows, hasMore: $0.hasMore, changes: $0.version.changes, state: state)
-        }
-        .mapError { $0.kind == .unavailable ? .interrupted($0.message) : .unavailable($0.message) })
+      switch result {
+      case .failure(let error):
+        let isInterrupted = error.kind == .unavailable
+        read.reply(.failure(isInterrupted ? .interrupted(error.message) : .unavailable(error.message)))
+      case .success(let page) where page.version.step != commit?.step ?? page.version.step:
+        read.reply(.failure(.unavailable("The table's latest rows could not be loaded.")))
+      case .success(let page):
+        let offsets = commit?.offsets ?? [page.version.changes]
+        read.reply(
+          .success(ViewRows(rows: page.rows, hasMore: page.hasMore, offsets: offsets, state: state)))
+      }
     }
   }
 
@@ -136,8 +178,10 @@ final class RowReads {
     for entry in expired {
       let goal = entry.read.tails.isEmpty ? "load its rows" : "catch up with its input"
       entry.read.reply(
-        .failure(.unavailable("The view did not \(goal) within \(limit). Check its state and lag."))
-      )
+        .failure(
+          .unavailable(
+            "The view did not \(goal) within \(limit). Check its state and lag, and whether its "
+              + "source is still reading a snapshot.")))
     }
   }
 }

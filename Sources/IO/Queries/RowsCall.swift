@@ -16,7 +16,7 @@ struct RowsCall {
 
   private enum Tag: UInt8 { case key = 1, page, release }
   private enum ResultTag: UInt8 {
-    case rows = 1, notFound, stopped, unavailable, interrupted, rowsWithState
+    case rows = 1, notFound, stopped, unavailable, interrupted, rowsWithState, rowsOfShards
   }
 
   var encoded: ByteBuffer {
@@ -55,9 +55,12 @@ struct RowsCall {
       buffer.writeInteger(tag.rawValue)
       buffer.writeString(failure.message)
     case .success(let page):
-      buffer.writeInteger((acceptsState ? ResultTag.rowsWithState : .rows).rawValue)
+      let tag: ResultTag = page.offsets.count > 1 ? .rowsOfShards : acceptsState ? .rowsWithState : .rows
+      buffer.writeInteger(tag.rawValue)
       if acceptsState { buffer.write(optional: ByteBuffer(string: page.state.rawValue)) }
-      buffer.writeMultipleIntegers(page.changes.rawValue, UInt8(page.hasMore ? 1 : 0))
+      if tag == .rowsOfShards { buffer.writeInteger(UInt16(page.offsets.count)) }
+      for offset in page.offsets { buffer.writeInteger(offset.rawValue) }
+      buffer.writeInteger(UInt8(page.hasMore ? 1 : 0))
       for row in page.rows {
         buffer.write(optional: row.key)
         buffer.write(optional: row.value)
@@ -76,15 +79,16 @@ struct RowsCall {
     case .stopped: return .failure(.stopped(String(buffer: buffer)))
     case .unavailable: return .failure(.unavailable(String(buffer: buffer)))
     case .interrupted: return .failure(.interrupted(String(buffer: buffer)))
-    case .rows, .rowsWithState:
+    case .rows, .rowsWithState, .rowsOfShards:
       let state = (tag == .rows ? nil : buffer.readOptional() ?? nil).flatMap {
         QueryStatus.State(rawValue: String(buffer: $0))
       }
-      guard let (changes, hasMore) = buffer.readMultipleIntegers(as: (UInt64, UInt8).self) else {
+      let count = tag == .rowsOfShards ? Int(buffer.readInteger(as: UInt16.self) ?? 0) : 1
+      let offsets = (0..<count).compactMap { _ in buffer.readInteger(as: UInt64.self).map(Offset.init) }
+      guard count > 0, offsets.count == count, let hasMore: UInt8 = buffer.readInteger() else {
         return .failure(unreadable)
       }
-      var page = ViewRows(
-        rows: [], hasMore: hasMore == 1, changes: Offset(changes), state: state ?? .running)
+      var page = ViewRows(rows: [], hasMore: hasMore == 1, offsets: offsets, state: state ?? .running)
       while buffer.readableBytes > 0 {
         guard let key = buffer.readOptional(), case let value?? = buffer.readOptional() else {
           return .failure(unreadable)

@@ -12,10 +12,12 @@ package struct StoredSettings: Sendable {
 
   /// Returns nil if the settings are corrupt or need a newer version.
   package init?(of query: ContinuousQuery) {
-    guard let current = QuerySettings(stored: query.spec.settings, kind: query.kind) else {
-      return nil
-    }
+    let stored: JSONValue =
+      query.kind == .table
+      ? ["sql": .string("SELECT * FROM \"\(query.name)\" GROUP BY _key")] : query.spec.settings
+    guard let current = QuerySettings(stored: stored, kind: query.kind) else { return nil }
     self.current = current
+    self.current.definition.keepsTable = query.kind == .table
     guard let next = query.spec.settings["replacement"] else { return }
     guard let settings = QuerySettings(stored: next, kind: query.kind) else { return nil }
     replacement = (settings, query.currentInputs.count)
@@ -57,7 +59,8 @@ package struct StoredSettings: Sendable {
       let known = stored?.tables.filter { $0.statement == definition.statementNumber } ?? []
       let names = definition.tables + definition.joins.filter { $0.kind == .latest }.map(\.stream)
       let starts = inputs.map {
-        ($0.start, names.contains($0.stream.name) && engine.stream(of: $0.stream)?.view != nil)
+        let isView = names.contains($0.stream.name) && engine.stream(of: $0.stream)?.view != nil
+        return ($0.start, isView || $0.isTable)
       }
       return known.isEmpty
         ? InputPosition(starts: starts, statement: definition.statementNumber).tables : known
@@ -77,6 +80,15 @@ extension QuerySettings {
       ContinuousDefinition.KeepTimes.init)
     definition.statementNumber = storage?["statement"]?.asInteger ?? 0
     hasTopList = storage?["top_list"] == true
+    definition.publishesCommits = storage?["commits"] == true
+    definition.declaredTables = (storage?["columns"]?.asObject ?? [:]).map { table, columns in
+      let declared = (columns.asObject ?? [:]).map {
+        DeclaredColumn(
+          name: $0, scale: $1["scale"]?.asInteger.map { Int($0) },
+          ignoresCase: $1["ignores_case"] == true)
+      }
+      return DeclaredTable(name: table, columns: declared)
+    }
   }
 
   fileprivate var stored: JSONObject {
@@ -87,6 +99,10 @@ extension QuerySettings {
       storage["statement"] = .integer(definition.statementNumber)
     }
     if hasTopList { storage["top_list"] = true }
+    if definition.publishesCommits { storage["commits"] = true }
+    if !definition.declaredTables.isEmpty {
+      storage["columns"] = .object(JSONObject(definition.declaredTables.map { ($0.name, $0.stored) }))
+    }
     if !storage.isEmpty || !definition.tables.isEmpty || definition.windowFilter != nil
       || members["window"]?["zone"] != nil || definition.joins.contains(where: \.isImmediate)
     {
@@ -100,6 +116,8 @@ extension QuerySettings {
     var settings = self
     settings.definition.tables = plan.inputs.filter(\.isTable).map(\.table).ordered()
     (settings.definition.usesPanes, settings.hasTopList) = (plan.usesPanes, plan.hasTopList)
+    settings.definition.publishesCommits = plan.publishesCommits
+    settings.definition.declaredTables = plan.declaredTables
     return settings
   }
 
@@ -108,6 +126,8 @@ extension QuerySettings {
     var settings = self
     let (old, hadKeep) = (earlier.definition, earlier.definition.keepMilliseconds != nil)
     (settings.definition.usesPanes, settings.hasTopList) = (old.usesPanes, earlier.hasTopList)
+    settings.definition.publishesCommits = old.publishesCommits
+    settings.definition.declaredTables = old.declaredTables
     (settings.definition.statementNumber, settings.definition.keepTimes) = (
       old.statementNumber, old.keepTimes
     )
@@ -125,6 +145,19 @@ extension QuerySettings {
       (Int64(revision.rawValue) + 1 + current.definition.statementNumber >> 1) << 1 | ~current
       .definition.statementNumber & 1
     return settings
+  }
+}
+
+extension DeclaredTable {
+  fileprivate var stored: JSONValue {
+    var members = JSONObject()
+    for column in columns {
+      members[column.name] = [
+        "scale": column.scale.map(JSONValue.int) ?? .null,
+        "ignores_case": .bool(column.ignoresCase),
+      ]
+    }
+    return .object(members)
   }
 }
 

@@ -22,7 +22,7 @@ import Wire
 /// Supplies a statement's records and receives its result. Methods may block, and an error ends the statement.
 package protocol StatementHost: AnyObject {
   /// Authorizes a stream. It is called once for each distinct name, before any other method.
-  func open(stream: String) throws(SQLError)
+  func open(stream: String) throws(SQLError) -> [DeclaredColumn]
   /// Returns the scan's next records, or nil at its end. The calls for different scans can interleave.
   func next(_ scan: TableScan) throws(SQLError) -> ScanBatch?
   /// Ends a scan for which `next` has not returned nil.

@@ -20,7 +20,7 @@ final class StatementRun {
   private let timeLimit: Duration
   private let connection: SQLConnection
   private let source: StreamSource
-  private var opened: [String: Result<Void, SQLError>] = [:]
+  private var opened: [String: Result<[DeclaredColumn], SQLError>] = [:]
   private var output = ByteBuffer()
   private var outputRows = 0
   /// The running statement, until its early warnings have been sent.
@@ -107,7 +107,7 @@ final class StatementRun {
   private func open(_ stream: String) throws(SQLError) {
     let outcome = opened[stream] ?? Result { () throws(SQLError) in try host.open(stream: stream) }
     opened[stream] = outcome
-    try outcome.get()
+    _ = try outcome.get()
   }
 
   /// Writes the formats whose columns must be known before the first row.

@@ -23,6 +23,8 @@ package struct WorkerLimits: Sendable {
   /// The server's limit on the size of a record, which applies to the output of queries and views.
   package var recordBytesMax = 1 << 20
   package var queriesMax = 256
+  /// Tables have sessions too, in addition to those of queries and views.
+  package var tablesMax = 2000
   package var queryWorkersMax = 16
   package var idleTimeout = Duration.seconds(60)
 

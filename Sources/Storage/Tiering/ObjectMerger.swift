@@ -10,7 +10,7 @@ import Wire
 final class ObjectMerger {
   /// The sources that are downloaded at once. Readers need the same connections.
   private static let downloadsMax = 4
-  /// After this many failures in a row, later merges leave out a source that is corrupt.
+  /// After this many failures in a row, a problem is listed, and later merges leave out a source that is corrupt.
   private static let attemptsMax = 3
 
   private let objects: ShardObjects
@@ -42,6 +42,11 @@ final class ObjectMerger {
     objects.runJob(merge) { [self] result in
       isRunning = false
       failures = result.failure == nil ? 0 : failures + 1
+      if let error = result.failure, failures >= Self.attemptsMax {
+        objects.report(error, as: .merge)
+      } else if failures == 0 {
+        context.health.clear(.merge, of: objects.shard)
+      }
       if failures > 0 {
         objects.needsCheck = true
         let options = context.options
@@ -65,6 +70,7 @@ final class ObjectMerger {
       savedMin: options.mergeSavesMin, bytesPerSaved: options.mergeBytesPerSaved, floor: floor)
     guard let plan = MergePlan(index, from: entry.earliest, in: options.storeID, limits) else {
       settled = (entry.head, entry.fence, evicted)
+      context.health.clear(.merge, of: objects.shard)
       return nil
     }
     return assignment.mayMerge() ? plan : nil

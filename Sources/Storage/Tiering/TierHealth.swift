@@ -6,6 +6,8 @@ import Wire
 /// A failure that has not been resolved yet.
 package struct TierFailure: Sendable, Equatable {
   package enum Kind: Int, Sendable, CaseIterable {
+    /// Small objects cannot be merged.
+    case merge
     /// Records cannot be uploaded, or cannot be removed from local storage.
     case upload
     /// Objects cannot be listed or deleted, or some are missing.

@@ -85,8 +85,14 @@ package struct ContinuousDefinition: Sendable, Equatable {
   package var keepTimes: KeepTimes?
   /// The inputs that consist of the latest record of each key, sorted by name.
   package var tables: [String] = []
-  /// Names of views. Validation treats those that the statement reads outside `join` as tables.
+  /// Names of views and declared tables. Validation adds those that the statement reads outside `join` to `tables`.
   package var views: [String] = []
+  /// The decimal and case-insensitive columns of the inputs, as they were when the state was created.
+  package var declaredTables: [DeclaredTable] = []
+  /// Whether a view over tables keeps its rows unchanged during the steps that are `ContinuousStep.isPartial`.
+  package var publishesCommits = false
+  /// Whether this stores the rows of a declared table. `sql` then only names the input, and steps have no output.
+  package var keepsTable = false
   /// The result columns for whose values a view keeps separate top lists.
   package var per: [String] = []
   /// The condition that a record must meet to enter a window.
@@ -123,12 +129,17 @@ package struct ContinuousPlan: Sendable, Equatable {
     package var stream: String
     package var role: Role
     package var isTable = false
+    /// The top-level fields of the input that the statement names.
+    package var fields: [String] = []
 
     package init(table: String, stream: String, role: Role) {
       self.table = table
       self.stream = stream
       self.role = role
     }
+
+    /// Whether the statement needs only the latest record of each key.
+    package var readsRows: Bool { isTable || role == .latest }
 
     /// - Parameter evidence: Continues a sentence whose subject is the input.
     package func undeclaredTableWarning(_ evidence: String) -> String {
@@ -151,6 +162,9 @@ package struct ContinuousPlan: Sendable, Equatable {
   /// The result column of a view that shows its only `GROUP BY` term.
   package var keyColumn: String?
   package var warnings: [String] = []
+  /// The server sets these two from the catalog, for the fields of `ContinuousDefinition` with the same names.
+  package var declaredTables: [DeclaredTable] = []
+  package var publishesCommits = false
 
   package init(
     kind: ContinuousDefinition.Kind, inputs: [Input], columns: [String], isStateless: Bool,

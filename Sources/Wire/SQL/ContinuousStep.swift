@@ -58,6 +58,9 @@ package struct ContinuousStep: Sendable {
   /// Drops the first window that fails in this step, instead of failing the step.
   package var skipsFailedWindow = false
   package var sweep: Sweep?
+  /// Whether the inputs may be in the middle of a source's transaction or snapshot after these batches. A view with
+  /// `publishesCommits` then holds its changes back until it has finished a step that is not partial.
+  package var isPartial = false
 
   package init(batches: [Batch], watermarkMilliseconds: Int64? = nil, nowMilliseconds: Int64) {
     self.batches = batches

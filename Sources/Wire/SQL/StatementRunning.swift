@@ -70,9 +70,9 @@ package struct ScanBatch: Sendable {
 /// Supplies a statement's records and receives its result. Methods are called on any thread, one call at a time.
 /// Each reply must be called once, on any thread, unless the statement has been cancelled.
 package protocol StatementDelegate: AnyObject, Sendable {
-  /// Authorizes a table name and fixes the stream's tails for the rest of the statement. The reply is nil on success,
-  /// and otherwise the error that ends the statement, to which the runner adds the position.
-  func open(stream: String, reply: @escaping @Sendable (SQLError?) -> Void)
+  /// Authorizes a table name and fixes the stream's tails for the rest of the statement. The reply has the table's
+  /// declared columns, or the error that ends the statement, to which the runner adds the position.
+  func open(stream: String, reply: @escaping @Sendable (Result<[DeclaredColumn], SQLError>) -> Void)
   /// Supplies the scan's next records, or nil at its end. To report a failed read, cancel the statement instead.
   func next(_ scan: TableScan, reply: @escaping @Sendable (ScanBatch?) -> Void)
   /// Reports that the statement needs no more records from this scan.

@@ -78,6 +78,11 @@ struct SQLSettings: Sendable, Equatable {
   var queriesMax: Int = WorkerLimits().queriesMax
   @Declared(
     .count(
+      "tables-max", "Maximum number of streams that are declared as tables.", \.sql.tablesMax,
+      in: 0...4096))
+  var tablesMax: Int = WorkerLimits().tablesMax
+  @Declared(
+    .count(
       "query-workers-max", "Maximum number of processes that run continuous queries and views.",
       \.sql.queryWorkersMax, in: 4...256))
   var queryWorkersMax: Int = WorkerLimits().queryWorkersMax
@@ -98,6 +103,7 @@ struct SQLSettings: Sendable, Equatable {
     limits.queryMemoryBytesMax = queryMemoryBytesMax
     limits.queryStateBytesMax = queryStateBytesMax
     limits.queriesMax = queriesMax
+    limits.tablesMax = tablesMax
     limits.queryWorkersMax = queryWorkersMax
     return limits
   }

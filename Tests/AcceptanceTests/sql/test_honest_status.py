@@ -101,6 +101,9 @@ def test_a_query_that_rejects_many_records_is_a_problem_until_they_are_valid_aga
     assert "50%" in find(server, ("query_rejecting", "parse"))["query_rejecting"]["message"]
     assert server.stop() == 0
     server.start()
+    perform(server, find(server, ("query_rejecting", "parse"))["query_rejecting"])
+    find(server)
+    append(server, "events", [{"text": "{"}])
     find(server, ("query_rejecting", "parse"))
     append(server, "events", [{"text": "1"}] * 200)
     find(server)

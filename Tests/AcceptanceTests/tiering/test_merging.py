@@ -1,5 +1,6 @@
 """Small objects are merged, and backups, erasures and takeovers that involve the merged objects lose nothing."""
 
+import threading
 from pathlib import Path
 
 from support.backups import take as take_backup
@@ -11,7 +12,7 @@ from support.erased_stream import wait_blocked, wait_done
 from support.monitoring import kinds, problems
 from support.polling import until
 from support.query_api import append
-from support.server import Server
+from support.server import PATIENCE, Server
 from support.tiered import sender
 
 MERGED_UPLOADS = 25
@@ -137,3 +138,47 @@ def test_a_restore_from_the_bucket_finds_records_that_were_merged_after_its_snap
     new = fresh(*flags(bucket), "--rehearse")
     restore(bucket, new)
     assert values(new.start(), "s") == RECORDS
+
+
+def test_an_erasure_during_a_merge_leaves_no_copy(fresh: Fresh, bucket: Bucket) -> None:
+    is_merging, is_erasing = threading.Event(), threading.Event()
+
+    def delay_merge(call: Call, forward: Forward) -> Reply:
+        if call.method == "PUT" and is_merged(call) and not is_merging.is_set():
+            is_merging.set()
+            is_erasing.wait(PATIENCE)
+        return forward()
+
+    server = started(fresh, bucket)
+    upload_singly(server, RECORDS[:-1])
+    bucket.proxy.intercept = delay_merge
+    append(server, "s", RECORDS[-1:], key="k")
+    assert is_merging.wait(PATIENCE)
+    erasure = erase(server, "s", "forgotten")
+    is_erasing.set()
+    wait_done(server, erasure)
+    assert b"forgotten" not in b"".join(bucket.decompressed("/shards/").values())
+    wait_for_objects(bucket, 1)
+    assert values(restart(server), "s") == [record for record in RECORDS if record["k"] == "kept"]
+
+
+def test_a_failing_merge_is_listed_and_a_deleted_stream_is_recovered_from_its_merged_object(
+        fresh: Fresh, bucket: Bucket) -> None:
+    def break_merges(call: Call, forward: Forward) -> Reply | None:
+        return None if call.method == "PUT" and is_merged(call) else forward()
+
+    old = started(fresh, bucket)
+    bucket.proxy.intercept = break_merges
+    upload_singly(old, RECORDS)
+    until(lambda: problems(old)["items"], accept=lambda items: any("merged" in one["message"] for one in items))
+    bucket.proxy.heal()
+    wait_for_objects(bucket, 1)
+    until(lambda: not kinds(problems(old)))
+    assert old.request("DELETE", "/v1/streams/s").status == 204
+    wait_for_snapshot(bucket)
+    old.kill()
+
+    [former] = store_ids(bucket)
+    new = fresh(*flags(bucket), "--rehearse")
+    [stream] = restore(bucket, new, "--snapshot", f"{former}+deleted")["streams"]
+    assert values(new.start(), stream["name"]) == RECORDS

@@ -46,10 +46,10 @@ struct ViewHistory {
 
   private mutating func check(_ world: World) {
     unchecked.removeAll { [versions] page in
-      guard page.changes.rawValue < versions.count else { return false }
+      guard page.offsets[0].rawValue < versions.count else { return false }
       let rows = ModelRows(page)
-      if versions[Int(page.changes.rawValue)] != rows {
-        world.violate("a view's changes add up to its rows", "at \(page.changes): \(rows.text)")
+      if versions[Int(page.offsets[0].rawValue)] != rows {
+        world.violate("a view's changes add up to its rows", "at \(page.offsets[0]): \(rows.text)")
       }
       return true
     }

@@ -171,12 +171,15 @@ package struct RestorePlan {
     if stream.spec.tier == nil, restored.shards.contains(where: { $0.entry != nil }) {
       stream.spec.tier = TierPolicy(local: nil)
     }
+    restore(tableOf: &stream, restored)
     guard var view = stream.view else { return }
     var incomplete: Set<String> = []
     for (index, input) in view.spec.inputs.enumerated() {
       guard let source = find(input.stream.name, input.stream.incarnation) else { continue }
       view.spec.inputs[index].start = source.clamp(input.start)
-      if zip(input.start, source.shards).contains(where: { $0 < $1.offsets.lowerBound }) {
+      if !input.isTable,
+        zip(input.start, source.shards).contains(where: { $0 < $1.offsets.lowerBound })
+      {
         incomplete.insert(input.stream.name)
       }
     }
@@ -189,6 +192,19 @@ package struct RestorePlan {
         """
     }
     effects.append(Effect(kind: "view", name: view.name, outcome: .rebuilt, detail: detail))
+  }
+
+  /// The bucket has only the table's history, because journals are not uploaded.
+  private mutating func restore(tableOf stream: inout StoredStream, _ restored: RestoredStream) {
+    guard stream.table != nil else { return }
+    let start = restored.shards.map(\.offsets.lowerBound)
+    let isComplete = start.allSatisfy { $0 == .zero } && restored.shards.allSatisfy(\.lost.isEmpty)
+    stream.table?.spec.inputs[0].start = start
+    stream.table?.spec.isCompleteTable = isComplete
+    let detail =
+      "Its rows are computed again from its restored history."
+      + (isComplete ? "" : " Rows without a record there are missing until you reset its source.")
+    effects.append(Effect(kind: "table", name: stream.name, outcome: .rebuilt, detail: detail))
   }
 
   private mutating func restore(subscription: inout StoredSubscription) {

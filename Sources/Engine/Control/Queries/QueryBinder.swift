@@ -35,7 +35,7 @@ struct QueryBinder: Sendable {
         if isTaken { return reply(.success(nil)) }
         let limit = engine.catalog.limits.queriesPerNodeMax
         let nodes = max(1, engine.services.cluster?.lastView?.nodes.count ?? 1)
-        guard engine.allQueries.count < limit * nodes else {
+        guard engine.allQueries.count(where: { $0.kind != .table }) < limit * nodes else {
           throw .limit(
             "The limit of \(limit) queries and views per node has been reached. Delete one, or "
               + "raise --queries-max.")
@@ -75,7 +75,9 @@ struct QueryBinder: Sendable {
           engine.findOffsets(of: input.start, in: stream, on: change.executor) { start in
             reply(
               start.map {
-                QuerySpec.Input(stream: stream.use, start: $0, isView: stream.view != nil)
+                QuerySpec.Input(
+                  stream: stream.use, start: $0, isView: stream.view != nil,
+                  isTable: input.readsRows && stream.table != nil)
               })
           }
         })

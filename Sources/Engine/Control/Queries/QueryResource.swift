@@ -3,8 +3,11 @@ import Wire
 
 /// The requested configuration of a query or view, before its stream names are resolved.
 package struct QueryDraft: Sendable {
+  /// `readsRows` says whether the statement needs only the latest record of each key.
+  package typealias Input = (stream: String, start: SubscriptionStart, readsRows: Bool)
+
   package var settings: JSONValue
-  package var inputs: [(stream: String, start: SubscriptionStart)]
+  package var inputs: [Input]
   package var into: String?
   package var deadLetter: String?
   /// The token of the request, which becomes the creator of everything that the request creates.
@@ -13,8 +16,7 @@ package struct QueryDraft: Sendable {
   package var keptInputs: [QuerySpec.Input] = []
 
   package init(
-    settings: JSONValue, inputs: [(stream: String, start: SubscriptionStart)], into: String?,
-    deadLetter: String?, client: String?
+    settings: JSONValue, inputs: [Input], into: String?, deadLetter: String?, client: String?
   ) {
     self.settings = settings
     self.inputs = inputs
@@ -48,6 +50,15 @@ extension Engine {
       .editQuery(query, ifRevision: ifRevision, reply: reply) { $0.isPaused = isPaused }
   }
 
+  /// Stores the total up to which the rejected records of this generation are no longer listed as a problem.
+  package func dismissRejections(
+    upTo total: Int, of query: ContinuousQuery, on executor: any Executor,
+    reply: @escaping CatalogReply<ContinuousQuery>
+  ) {
+    ResourceChange(query.resourceKind, query.name, self, on: executor)
+      .editQuery(query, ifRevision: nil, reply: reply) { $0.dismissedRejections = total }
+  }
+
   /// Starts a new generation, which is bound to the streams that now have the names in `draft`.
   package func reset(
     _ query: ContinuousQuery, to draft: QueryDraft, ifRevision: Revision?,
@@ -60,7 +71,7 @@ extension Engine {
           (spec.inputs, spec.into, spec.deadLetter) = (bound.inputs, bound.into, bound.deadLetter)
           spec.settings = bound.settings
           spec.generation += 1
-          spec.needsReset = false
+          (spec.needsReset, spec.dismissedRejections) = (false, 0)
         }
       })
   }
@@ -90,7 +101,7 @@ extension Engine {
     let change = ResourceChange(ResourceKind(kind), name, self, on: executor)
     switch kind {
     case .query: change.delete(from: catalog.queries, ifRevision: ifRevision, reply: reply)
-    case .view: change.deleteStream(ifRevision: ifRevision, force: force, reply: reply)
+    case .view, .table: change.deleteStream(ifRevision: ifRevision, force: force, reply: reply)
     }
   }
 }

@@ -39,10 +39,17 @@ extension Engine {
     change.ensure(
       in: catalog.streams, createOnly: createOnly,
       reply: { reply($0.map { $0.convert(EnsureOutcome.created, EnsureOutcome.exists) }) },
-      differences: { fields.differences(from: $0.spec) },
+      differences: {
+        var different = FieldDifferences()
+        different.compare(fields.isTable, with: $0.table != nil, "table")
+        return fields.differences(from: $0.spec) + different.names
+      },
       draft: { reply throws(CatalogError) in
         try change.draftStream(fields.spec(createdAt: change.catalog.time.now)) { drafted in
-          guard let initial, case .success(let document) = drafted else { return reply(drafted) }
+          guard case .success(let document) = drafted else { return reply(drafted) }
+          guard let initial else {
+            return change.declareTable(fields, in: document, of: nil, reply: reply)
+          }
           initial.write(for: document, reply: reply)
         }
       },
@@ -59,8 +66,9 @@ extension Engine {
     reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
   ) {
     let change = ResourceChange(.stream, name, self, on: executor)
-    change.edit(in: catalog.streams, ifRevision: ifRevision, reply: reply) {
-      [time = catalog.time] stream, document throws(CatalogError) in
+    change.update(in: catalog.streams, ifRevision: ifRevision, reply: reply) {
+      [time = catalog.time] stream, reply throws(CatalogError) in
+      var document = stream.document
       if case .set(let count) = fields.shardCount, count != stream.spec.shardCount {
         throw .fixed(field: "shards")
       }
@@ -76,6 +84,7 @@ extension Engine {
           field: "close_after", reason: "a system stream or the stream of a view cannot be closed.")
       }
       if new.expiry != old.expiry { document.usedAt = new.expiry == nil ? nil : time.now }
+      change.declareTable(fields, in: document, of: stream, reply: reply)
     }
   }
 

@@ -41,6 +41,7 @@ public struct CatalogLimits: Sendable {
   public var subscriptionsMax = 100_000
   public var connectorsMax = 10_000
   package var queriesPerNodeMax = 256
+  package var tablesMax = 2000
   public var tokensMax = 1_000_000
   public init() {}
 }
@@ -89,7 +90,7 @@ package final class Catalog: Sendable {
     let (ledger, expiries) = (ledger, ExpirySchedule(time))
     self.expiries = expiries
     let registerQuery: Directory<ContinuousQuery>.Watcher = { before, now in
-      ledger.replace(before, with: now)
+      if (now ?? before)?.kind != .table { ledger.replace(before, with: now) }
       index?.replace(before.map { [$0.journal] }, with: now.map { [$0.journal] }, of: nil)
     }
     streams = Directory(
@@ -99,6 +100,8 @@ package final class Catalog: Sendable {
           revision: revision,
           shards: before?.shards ?? maker.shards(document.shards, of: document.name),
           view: document.view?.query(.view, revision: revision, before: before?.view, maker: maker),
+          table: document.table?.query(
+            .table, revision: revision, before: before?.table, maker: maker),
           before: before, schedule: expiries)
       },
       changed: { [streamWatchers, erasures] before, now in
@@ -108,9 +111,9 @@ package final class Catalog: Sendable {
         erasures.replace(before, with: now)
         if let before, now == nil { streamRemoved(before) }
         streamWatchers.replace(before, with: now)
-        guard (now ?? before)?.view != nil else { return }
-        registerQuery(before?.view, now?.view)
-        queryChanged(before?.view, now?.view)
+        guard (now ?? before)?.rows != nil else { return }
+        registerQuery(before?.rows, now?.rows)
+        queryChanged(before?.rows, now?.rows)
       })
     // Streams are reloaded before the entries that refer to them. Otherwise a new stream would appear to be deleted.
     let knowStreams: Directory<Stream>.Preparation = streams.reloadStale(on:then:)
@@ -156,7 +159,7 @@ package final class Catalog: Sendable {
   /// Unlike `allQueries`, this does not depend on the ledger.
   private var allStoredQueries: [ContinuousQuery] {
     queries.entries(prefix: "", after: nil, limit: .max)
-      + streams.entries(prefix: "", after: nil, limit: .max).compactMap(\.view)
+      + streams.entries(prefix: "", after: nil, limit: .max).compactMap(\.rows)
   }
 
   /// Does for the entries that were loaded at startup what the directories' watchers do for later ones.

@@ -168,6 +168,7 @@ public struct CatalogContents: Sendable {
   package var querySummaries: [(kind: ContinuousQuery.Kind, name: String, journal: ShardID)] {
     queries.map { (.query, $0.document.name, $0.document.journal) }
       + streams.compactMap(\.document.view).map { (.view, $0.name, $0.journal) }
+      + streams.compactMap(\.document.table).map { (.table, $0.name, $0.journal) }
   }
 
   package static let epochKey = "epoch"

@@ -35,6 +35,8 @@ package enum Feature: String, CaseIterable, Sendable {
   case tiering
   /// Erased keys, whose records an earlier release would return, and their placeholders in frames.
   case erasure
+  /// Declared tables, whose journals an earlier release would delete, and statements that use what a source declares.
+  case tables
 
   /// Whether logs use the feature too. Frames outlive the entries of their streams, so the marker is then kept while
   /// the server runs, and is deleted only by a single server that finds no use at startup.

@@ -75,7 +75,8 @@ extension Engine {
   package func holdQuery(_ quota: Quota, of token: String, _ scopes: Scopes) -> Quota.Hold? {
     quota.use.state.withLock { state in
       let count = allQueries.count { query in
-        query.createdBy.map { $0 == token } ?? scopes.allow(.manageQueries, on: query.name)
+        query.kind != .table
+          && query.createdBy.map { $0 == token } ?? scopes.allow(.manageQueries, on: query.name)
       }
       guard count + state.newQueries < quota.queriesMax ?? .max else { return nil }
       state.newQueries += 1

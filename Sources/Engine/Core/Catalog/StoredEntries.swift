@@ -11,6 +11,7 @@ package struct StoredStream: DirectoryDocument {
   package var restores = RestoreHistory()
   /// The view whose changes the stream holds.
   package var view: StoredQuery?
+  package var table: StoredQuery?
   /// See `Stream.usedAt`. Nil means `createdAt`.
   package var usedAt: Timestamp?
   package var erasures: StreamErasures?
@@ -29,13 +30,14 @@ package struct StoredStream: DirectoryDocument {
     var features = (view?.features ?? []).union(spec.lifecycle.features)
     if spec.tier != nil { features.insert(.tiering) }
     if erasures != nil { features.insert(.erasure) }
+    if table != nil { features.insert(.tables) }
     return features
   }
 
   /// - Parameter before: The stream's previous revision, whose quota usage is carried over.
   func stream(
-    revision: Revision, shards: [Shard], view: ContinuousQuery?, before: Stream?,
-    schedule: ExpirySchedule? = nil
+    revision: Revision, shards: [Shard], view: ContinuousQuery?, table: ContinuousQuery? = nil,
+    before: Stream?, schedule: ExpirySchedule? = nil
   )
     -> Stream
   {
@@ -46,7 +48,8 @@ package struct StoredStream: DirectoryDocument {
     return Stream(
       name: name, incarnation: incarnation, spec: spec, createdAt: createdAt, revision: revision,
       shards: shards, quota: Quota(spec.limits, of: .stream(name), before: before?.quota),
-      restores: restores, view: view, usedAt: usedAt, schedule: schedule, erasures: erasures)
+      restores: restores, view: view, table: table, usedAt: usedAt, schedule: schedule,
+      erasures: erasures)
   }
 
   package var encoded: [UInt8] {
@@ -68,6 +71,8 @@ package struct StoredStream: DirectoryDocument {
       members["tier"] = ["local_ms": tier.local.map { .integer($0.milliseconds) } ?? .null]
     }
     if let erasures { members["erasures"] = erasures.value }
+    if let table { members["table"] = table.value }
+    if let columns = spec.columns { members["columns"] = columns.stored }
     var document = JSONValue.object(members)
     spec.limits.store(in: &document)
     restores.store(in: &document)
@@ -107,6 +112,10 @@ package struct StoredStream: DirectoryDocument {
     if let stored = reader["view"] {
       view = try StoredQuery(StoredFields(name: name, value: stored))
     }
+    if let stored = reader["table"] {
+      table = try StoredQuery(StoredFields(name: name, value: stored))
+    }
+    spec.columns = try reader.optional("columns", StreamColumns.init(stored:))
   }
 }
 
@@ -157,6 +166,7 @@ extension Stream: DirectoryEntry {
     document.restores = restores
     document.erasures = erasures
     document.view = view?.document
+    document.table = table?.document
     document.usedAt = usedAt == createdAt ? nil : usedAt
     return document
   }

@@ -9,7 +9,9 @@ package enum ResourceKind: String, Sendable, CaseIterable {
   /// The kinds whose streams can be deleted only by force.
   package static let protectingStreams: [ResourceKind] = [.subscription, .connector, .query, .view]
 
-  package init(_ kind: ContinuousQuery.Kind) { self = kind == .query ? .query : .view }
+  package init(_ kind: ContinuousQuery.Kind) {
+    self = kind == .query ? .query : kind == .view ? .view : .stream
+  }
 }
 
 /// A stream that a resource reads or writes.
@@ -122,6 +124,7 @@ package final class CatalogLedger: Sendable {
   private struct State {
     var shardCount = 0
     var views = NameList()
+    var tables = NameList()
     var users: [Use: NameList] = [:]
     /// The resources whose pending changes will use each stream. A name appears once per claim.
     var claims: [Use: [String]] = [:]
@@ -155,6 +158,8 @@ package final class CatalogLedger: Sendable {
       state.shardCount += (now?.shards.count ?? 0) - (before?.shards.count ?? 0)
       guard let name = (now ?? before)?.name else { return }
       state.setCreator(of: name, .stream, from: before?.spec.createdBy, to: now?.spec.createdBy)
+      if before?.table == nil, now?.table != nil { state.tables.insert(name) }
+      if before?.table != nil, now?.table == nil { state.tables.remove(name) }
     }
   }
 
@@ -179,9 +184,13 @@ package final class CatalogLedger: Sendable {
     }
   }
 
-  /// Returns the names of up to `limit` views, in order.
-  func views(prefix: String, after: String?, limit: Int) -> [String] {
-    state.withLock { Array($0.views.page(prefix: prefix, after: after, limit: limit)) }
+  /// Returns the names of up to `limit` views or tables, in order.
+  package func names(of kind: ContinuousQuery.Kind, prefix: String, after: String?, limit: Int)
+    -> [String]
+  {
+    state.withLock {
+      Array((kind == .view ? $0.views : $0.tables).page(prefix: prefix, after: after, limit: limit))
+    }
   }
 
   /// Returns the names of up to `limit` resources of `kind` that use `stream`, in order.

@@ -90,7 +90,7 @@ package final class NodePresence: Sendable {
   }
 
   /// The other nodes whose last heartbeat still counts, in no particular order.
-  func recentlyServing(at now: Duration) -> [NodeID] {
+  package func recentlyServing(at now: Duration) -> [NodeID] {
     state.withLock { $0.others }.compactMap { id, other in
       guard id != node, let heartbeat = other.lastHeartbeat else { return nil }
       return now - heartbeat < Self.heartbeatTimeout ? id : nil

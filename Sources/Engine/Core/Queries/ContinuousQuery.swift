@@ -9,9 +9,14 @@ package struct QuerySpec: Sendable, Equatable {
     package var start: [Offset]
     /// Whether the stream belongs to a view. False for inputs that were bound before version 0.3.
     package var isView: Bool
+    /// Whether the stream is a declared table whose rows are read first. `start` then does not apply.
+    package var isTable: Bool
 
-    package init(stream: ConnectorSpec.Use, start: [Offset], isView: Bool = false) {
+    package init(
+      stream: ConnectorSpec.Use, start: [Offset], isView: Bool = false, isTable: Bool = false
+    ) {
       self.isView = isView
+      self.isTable = isTable
       self.stream = stream
       self.start = start
     }
@@ -28,6 +33,8 @@ package struct QuerySpec: Sendable, Equatable {
   package var generation: UInt64 = 0
   /// Whether a restore lost the journal, so that running this generation would repeat its output.
   package var needsReset = false
+  /// The number of this generation's rejected records whose loss an operator has accepted.
+  package var dismissedRejections = 0
   /// The name of the token that created the query or view. Nil if authentication was off, or before version 0.3.
   package var createdBy: String?
 
@@ -54,6 +61,9 @@ package final class ContinuousQuery: Sendable {
     /// Keeps its results as rows. It is part of the catalog entry of the stream with the same name, which receives its
     /// changes, so that the two are created and deleted atomically.
     case view
+    /// Keeps the latest record of each key of the stream with the same name, and is part of that stream's entry. It
+    /// has no output, because the stream itself has the changes.
+    case table
   }
 
   package let kind: Kind
@@ -103,21 +113,25 @@ package final class StateSizeCell: Sendable {
 extension Engine {
   /// Returns the current query or view with this name. It is cheap, and any thread may call it.
   package func query(_ kind: ContinuousQuery.Kind, named name: String) -> ContinuousQuery? {
-    kind == .query ? catalog.queries.entry(named: name) : stream(named: name)?.view
+    switch kind {
+    case .query: catalog.queries.entry(named: name)
+    case .view: stream(named: name)?.view
+    case .table: stream(named: name)?.table
+    }
   }
 
   /// Returns up to `limit` queries or views that start with `prefix` and sort after `after`, in order of name.
   package func queries(
     _ kind: ContinuousQuery.Kind, prefix: String, after: String?, limit: Int
   ) -> [ContinuousQuery] {
-    guard kind == .view else {
+    guard kind != .query else {
       return catalog.queries.entries(prefix: prefix, after: after, limit: limit)
     }
-    return catalog.ledger.views(prefix: prefix, after: after, limit: limit)
-      .compactMap { query(.view, named: $0) }
+    return catalog.ledger.names(of: kind, prefix: prefix, after: after, limit: limit)
+      .compactMap { query(kind, named: $0) }
   }
 
-  /// All queries, followed by all views.
+  /// All queries, followed by all views and all tables.
   package var allQueries: [ContinuousQuery] {
     ContinuousQuery.Kind.allCases.flatMap { queries($0, prefix: "", after: nil, limit: .max) }
   }
@@ -128,11 +142,12 @@ extension Engine {
       .compactMap { $0 as? ContinuousQuery }
   }
 
-  /// Returns the stream that receives the results: a query's `into`, or a view's own stream. Nil if it was deleted.
+  /// Returns the stream that receives the results: a query's `into`, or the stream of a view or table. Nil if it
+  /// was deleted.
   package func output(of query: ContinuousQuery) -> Stream? {
-    guard query.kind == .view else { return query.spec.into.flatMap(stream(of:)) }
+    guard query.kind != .query else { return query.spec.into.flatMap(stream(of:)) }
     return stream(named: query.name).flatMap {
-      $0.view?.incarnation == query.incarnation ? $0 : nil
+      $0.rows?.incarnation == query.incarnation ? $0 : nil
     }
   }
 

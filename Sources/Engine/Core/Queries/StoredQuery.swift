@@ -1,4 +1,4 @@
-// The stored JSON document of a continuous query. A view stores the same document inside that of its stream.
+// The stored JSON document of a continuous query. A view or table stores the same document inside that of its stream.
 import Wire
 
 package struct StoredQuery: DirectoryDocument {
@@ -19,7 +19,15 @@ package struct StoredQuery: DirectoryDocument {
   /// The journal's ID, which is unique because shard IDs are never reused.
   package var incarnation: UInt64 { journal.rawValue }
   package var features: Set<Feature> {
-    spec.settings["storage"] == nil ? [.queries] : [.queries, .queryState]
+    var features: Set<Feature> =
+      spec.settings["storage"] == nil ? [.queries] : [.queries, .queryState]
+    let storages = [spec.settings, spec.settings["replacement"]].compactMap { $0?["storage"] }
+    if spec.inputs.contains(where: \.isTable)
+      || storages.contains(where: { $0["commits"] != nil || $0["columns"] != nil })
+    {
+      features.insert(.tables)
+    }
+    return features
   }
 
   /// - Parameter before: The previous revision, whose journal is carried over.
@@ -42,6 +50,7 @@ package struct StoredQuery: DirectoryDocument {
       var object = members(input.stream)
       object["start"] = .array(input.start.map { .string($0.description) })
       if input.isView { object["is_view"] = true }
+      if input.isTable { object["is_table"] = true }
       return JSONValue.object(object)
     }
     var document: JSONObject = [
@@ -56,6 +65,7 @@ package struct StoredQuery: DirectoryDocument {
     ]
     document.storeCreator(spec.createdBy)
     if spec.needsReset { document["needs_reset"] = true }
+    if spec.dismissedRejections > 0 { document["dismissed"] = .int(spec.dismissedRejections) }
     return .object(document)
   }
 }
@@ -76,7 +86,9 @@ extension StoredQuery {
       guard let stream = use(value), let texts = value["start"]?.asArray else { return nil }
       let start = texts.compactMap { $0.asString.flatMap(UInt64.init).map { Offset($0) } }
       guard start.count == texts.count else { return nil }
-      return QuerySpec.Input(stream: stream, start: start, isView: value["is_view"] == true)
+      return QuerySpec.Input(
+        stream: stream, start: start, isView: value["is_view"] == true,
+        isTable: value["is_table"] == true)
     }
     guard let settings = reader["settings"] else { throw reader.damage("settings") }
     guard let isPaused = reader["paused"]?.asBool else { throw reader.damage("paused") }
@@ -89,6 +101,7 @@ extension StoredQuery {
       createdAt: Timestamp(milliseconds: try reader.integer("created_at")),
       journal: ShardID(try reader.unsigned("journal")))
     spec.needsReset = reader["needs_reset"] == true
+    spec.dismissedRejections = Int(reader["dismissed"]?.asInteger ?? 0)
   }
 }
 

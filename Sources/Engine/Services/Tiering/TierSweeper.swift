@@ -7,10 +7,13 @@ extension Engine {
   /// Nil unless a bucket is configured.
   package var tier: TieredStore? { services.log as? TieredStore }
 
-  /// Version 0.3.0 reads merged objects, but as a new owner it could delete one that is about to be committed.
+  /// Version 0.3.0 reads merged objects, but as a new owner it could delete one that is about to be committed. The
+  /// version of a node that serves outside this node's view is unknown.
   fileprivate var allNodesSupportMerging: Bool {
     guard let cluster = services.cluster else { return true }
-    return cluster.refusal == nil && cluster.lastView?.nodes.allSatisfy { $0.messages >= 3 } == true
+    guard cluster.refusal == nil, let nodes = cluster.lastView?.nodes else { return false }
+    let serving = cluster.presence?.recentlyServing(at: services.time.monotonic) ?? []
+    return nodes.allSatisfy { $0.messages >= 3 } && Set(serving).isSubset(of: nodes.map(\.id))
   }
 
   package func startTiering() {

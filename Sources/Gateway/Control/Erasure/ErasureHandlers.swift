@@ -19,6 +19,7 @@ enum ErasureHandlers {
         facts: [("view", .text(stream.name))])
     }
     let keys = try await request.document { body throws(Problem) in try parseKeys(body) }
+    try await TableHandler.requireNoRows(withKeys: keys, in: stream, request)
     var response: JSONObject = ["dry_run": .bool(isDryRun)]
     if isDryRun {
       let count = try await request.change(.stream) {

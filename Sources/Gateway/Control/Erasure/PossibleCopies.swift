@@ -13,7 +13,7 @@ struct PossibleCopies {
     case forkSource = "fork_source"
     case fork, query
     case queryOutput = "query_output"
-    case view
+    case view, table
     case deadLetters = "dead_letters"
     case sourceConnector = "source_connector"
     case connector, webhook, consumer, other
@@ -29,6 +29,9 @@ struct PossibleCopies {
       case .queryOutput, .deadLetters:
         "Erase the matching records in this stream too. They may have other keys."
       case .view: "After you have erased its inputs, delete the view and create it again."
+      case .table:
+        "The journal and the state file of its rows can keep the bytes of a deleted row until "
+          + "they are compacted. To discard them at once, delete the stream and capture it again."
       case .sourceConnector:
         "Delete the data in the source system, or a sync can append it again. The connector's "
           + "journal also holds its latest records."
@@ -68,6 +71,7 @@ struct PossibleCopies {
     self.scopes = scopes
     reached = [stream.name]
     unvisited = [stream]
+    if stream.table != nil { add(.table, stream.name, isVisible: true) }
     addWriters(of: stream)
     while let next = unvisited.popLast() {
       addReaders(of: next)

@@ -89,7 +89,7 @@ struct CopyRepair {
       replacing
       ? "To replace all rows of the table, run \(command("reset", " --replace"))."
       : "To load the missing rows, run \(command("reset"))."
-    if mode == .overwrite || stream.view != nil && mode != .append
+    if mode == .overwrite || stream.rows != nil && mode != .append
       || stream.shards.allSatisfy({ $0.earliest == .zero })
     {
       return (next, action)

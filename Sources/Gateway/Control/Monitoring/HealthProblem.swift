@@ -19,6 +19,8 @@ struct HealthProblem: Sendable {
     case queryLagging = "query_lagging"
     case queryRejecting = "query_rejecting"
     case queryInputPaused = "query_input_paused"
+    case queryColumnChanged = "query_column_changed"
+    case tableIncomplete = "table_incomplete"
     case inboxRejecting = "inbox_rejecting"
     case inboxStreamUnusable = "inbox_stream_unusable"
     case connectorFailed = "connector_failed"

@@ -64,9 +64,17 @@ enum MonitoringHandlers {
         engine.expiryLosses.dismiss(kind, name, on: executor, then: $0)
       }
       error = failure.map { .failed("the dismissal cannot be stored: \($0)", applied: .maybe) }
+    } else if let failed, missed == nil, kind == .query || kind == .view {
+      let kind: ContinuousQuery.Kind = kind == .query ? .query : .view
+      guard let query = engine.query(kind, named: name) else { throw request.missing(kind, name) }
+      _ = try await request.change(ResourceKind(kind)) {
+        engine.dismissRejections(upTo: failed, of: query, on: executor, reply: $0)
+      }
+      error = nil
     } else {
       guard kind == .subscription else {
-        throw Query.invalid("type", "Only a subscription takes the parameters missed and failed.")
+        throw Query.invalid(
+          "type", "Only a subscription takes the parameter missed, and a connector takes no total.")
       }
       let result: Result<Subscription, CatalogError> = await request.wait {
         engine.dismissLosses(

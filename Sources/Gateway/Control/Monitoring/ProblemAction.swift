@@ -78,7 +78,7 @@ struct ProblemAction: Sendable {
     Self(name: .dismiss, requests: [("POST", ResourceKind.connector.path(name) + ":dismiss")])
   }
 
-  /// - Parameter total: The parameter and the total of a subscription's loss, or nil for a loss by expiry.
+  /// - Parameter total: The parameter and the total of a resource's loss, or nil for a loss by expiry.
   static func dismissLoss(of resource: HealthProblem.Resource, total: (String, Int)? = nil) -> Self
   {
     let path = "/v1/problems:dismiss?type=\(resource.kind.rawValue)&name=\(resource.name)"

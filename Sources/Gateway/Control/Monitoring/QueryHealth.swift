@@ -1,4 +1,4 @@
-// Finds the problems of the continuous queries and views that run on this node.
+// Finds the problems of the continuous queries, views and tables that run on this node.
 import IO
 import Wire
 
@@ -33,7 +33,7 @@ struct QueryHealth: Sendable {
         let wait = oldestWait(of: query, status, earlier: earlier, now: now)
         return [
           wait.flatMap { $0 < Self.waitMax ? nil : subject.lag(waitingFor: $0) },
-          subject.rejections, subject.pausedLookup,
+          subject.rejections, subject.pausedLookup, subject.changedColumn, subject.missingRows,
         ].compactMap { $0 }
       }
     }
@@ -60,7 +60,7 @@ struct QueryHealth: Sendable {
 private struct QueryProblemBuilder {
   private static let rejectedShareMin = 0.1
   private static let rejectedRecordsMin = 5.0
-  /// How long rejections are reported after the last one.
+  /// How long rejections that lose no record are reported after the last one.
   private static let reportingTime = Duration.seconds(86_400)
 
   let query: ContinuousQuery
@@ -78,9 +78,8 @@ private struct QueryProblemBuilder {
     _ kind: HealthProblem.Kind, _ severity: HealthProblem.Severity, _ message: String, next: String
   ) -> HealthProblem {
     HealthProblem(
-      kind: kind, severity: severity,
-      resource: .init(kind: query.kind == .view ? .view : .query, name: query.name),
-      since: now, message: message, nextStep: next)
+      kind: kind, severity: severity, resource: .init(query), since: now, message: message,
+      nextStep: next)
   }
 
   var error: HealthProblem {
@@ -89,7 +88,7 @@ private struct QueryProblemBuilder {
     let (next, action) = remedy
     var problem = problem(
       hasFailed ? .queryFailed : .queryRetrying,
-      hasFailed || status.remedy == .freeSpace ? .critical : .warning,
+      hasFailed || status.remedy == .freeSpace || query.kind == .table ? .critical : .warning,
       summary, next: next)
     problem.action = action
     guard let error = status.lastError else { return problem }
@@ -104,6 +103,12 @@ private struct QueryProblemBuilder {
   }
 
   private var remedy: (next: String, action: ProblemAction?) {
+    guard query.kind != .table else {
+      let next =
+        "Free storage space, or raise the reported limit and restart the server. The table then "
+        + "continues automatically. Until then, retention keeps its records."
+      return (next, nil)
+    }
     let outputs = query.streamReferences.filter { $0.access == .write }
     // No reset helps once a view has taken the name of an output.
     let isDisplaced = outputs.contains { engine.stream(named: $0.name)?.view != nil }
@@ -200,6 +205,35 @@ private struct QueryProblemBuilder {
     return problem
   }
 
+  var changedColumn: HealthProblem? {
+    guard let column = status.changedColumns.first else { return nil }
+    let change =
+      query.kind == .view
+      ? "Change the statement with \(command("change", " --rebuild"))."
+      : "Create a query with the new column."
+    var problem = problem(
+      .queryColumnChanged, .critical, "A source has changed a column that the \(noun) uses.",
+      next: column.isGone ? change : "Run \(command("reset")).")
+    problem.quoting = (column.message, { $0.allow(.readStreams, on: column.stream) })
+    if !column.isGone { problem.action = .reset(query, creating: []) }
+    return problem
+  }
+
+  /// Without a source, the rows are gone for good, and only the table's readers are warned.
+  var missingRows: HealthProblem? {
+    guard query.kind == .table, !query.spec.isCompleteTable, let stream = engine.output(of: query),
+      let source = engine.connectors(that: .write, stream).first(where: {
+        $0.spec.streams.contains(stream.use)
+      })
+    else { return nil }
+    var problem = problem(
+      .tableIncomplete, .critical,
+      "The table began after records had been trimmed or lost, so it lacks their rows.",
+      next: "Reset the source that writes it, which then sends all rows again.")
+    problem.action = .reset(connector: source.name)
+    return problem
+  }
+
   func lag(waitingFor wait: Duration) -> HealthProblem {
     problem(
       .queryLagging, .warning,
@@ -211,22 +245,37 @@ private struct QueryProblemBuilder {
 
   var rejections: HealthProblem? {
     let recent = status.recentRejections
-    guard let last = recent.lastRejectionAt, now - last < Self.reportingTime,
+    // Without a dead-letter stream the records are lost, so only a dismissal or later records end the report.
+    let isLoss = query.spec.deadLetter == nil && query.kind != .table
+    guard let last = recent.lastRejectionAt,
+      isLoss ? status.counts.rejected > query.spec.dismissedRejections : now - last < Self.reportingTime,
       recent.rejected >= max(Self.rejectedRecordsMin, recent.records * Self.rejectedShareMin)
     else { return nil }
     let percent = Int((100 * recent.rejected / recent.records).rounded())
     let fate =
       query.spec.deadLetter.map { "The stream \($0.name) has them." }
-      ?? "It has no dead-letter stream."
+      ?? (isLoss ? "It has no dead-letter stream." : "They lack a key or are not JSON.")
     let isLate = 2 * status.counts.rejected(as: .late) > status.counts.rejected
-    return problem(
+    var problem = problem(
       .queryRejecting, .warning,
       "The \(noun) rejected \(percent)% of its last "
         + "\(HealthProblem.count(Int(recent.records.rounded()), "record")). \(fate)",
-      next:
-        "See the last reason with \(command("show")). Then correct the producer, or "
-        + (isLate
-          ? "run \(command("change", " --lateness DURATION"))."
-          : "use a statement that accepts these records."))
+      next: query.kind == .table
+        ? "Make the resources that write the stream append JSON records with keys."
+        : "See the last reason with \(command("show")). Then correct the producer, or "
+          + (isLate
+            ? "run \(command("change", " --lateness DURATION"))."
+            : "use a statement that accepts these records."))
+    guard isLoss else { return problem }
+    problem.nextStep += " " + HealthProblem.dismissal(of: query.name)
+    problem.action = .dismissLoss(of: .init(query), total: ("failed", status.counts.rejected))
+    return problem
+  }
+}
+
+extension HealthProblem.Resource {
+  init(_ query: ContinuousQuery) {
+    self.init(
+      kind: query.kind == .query ? .query : query.kind == .view ? .view : .stream, name: query.name)
   }
 }

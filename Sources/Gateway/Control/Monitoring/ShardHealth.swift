@@ -96,7 +96,7 @@ struct ShardLabels {
     }
     for query in engine.allQueries {
       others[query.journal.id] = Label(
-        resource: .init(kind: query.kind == .view ? .view : .query, name: query.name),
+        resource: .init(query),
         part: "the journal")
     }
   }

@@ -25,7 +25,7 @@ enum StreamHealth {
     return failures.filter { reported.insert($0.stream).inserted }.map { failure in
       let (condition, nextStep) = describe(failure.kind)
       return HealthProblem(
-        kind: .tierFailing, severity: .critical,
+        kind: .tierFailing, severity: failure.kind == .merge ? .warning : .critical,
         resource: .init(kind: .stream, name: failure.stream), since: failure.since,
         message: condition + " " + HealthProblem.sentence(failure.reason), nextStep: nextStep)
     }
@@ -33,6 +33,11 @@ enum StreamHealth {
 
   private static func describe(_ kind: TierFailure.Kind) -> (condition: String, nextStep: String) {
     switch kind {
+    case .merge:
+      (
+        "Small objects cannot be merged, so reads of old records become slower.",
+        "Fix the reported cause; the server retries automatically."
+      )
     case .upload:
       (
         "Records cannot move to the bucket.",

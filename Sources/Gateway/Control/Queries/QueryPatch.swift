@@ -54,6 +54,7 @@ struct QueryPatch {
     guard next.adopting(plan).document != result.current.document else { return result }
     for input in plan.inputs where body["start"] == nil {
       guard let stream = engine.stream(named: input.stream), stream.view == nil,
+        stream.table == nil || !input.readsRows,
         next.start == .tail || stream.shards.contains(where: { $0.earliest > .zero })
       else { continue }
       throw JSONFields.badValue(

@@ -11,7 +11,7 @@ protocol RowTable: AnyObject {
   func release()
 }
 
-/// The rows of a view. All scans of the statement see the same commit.
+/// The rows of a view or table. All scans of the statement see the same commit.
 final class ViewTable: RowTable {
   private static let pageBytesMax = 256 << 10
 
@@ -26,8 +26,8 @@ final class ViewTable: RowTable {
   private let time: Timestamp
   /// A random number, so that statements on different nodes do not share a snapshot.
   private let snapshot = SecretBytes.generate(count: 7).reduce(0) { $0 << 8 | Int($1) }
-  /// The offset of the view's changes at the pinned commit. Nil until the first page has arrived.
-  private var pinnedAt: Offset?
+  /// The offsets of the changes at the pinned commit. Nil until the first page has arrived.
+  private var pinnedAt: [Offset]?
   private var positions: [Int: Position] = [:]
   private var isReleased = false
   /// Called with a warning if the view is not following its input.
@@ -37,7 +37,8 @@ final class ViewTable: RowTable {
   init(_ reader: ViewReader, fresh: Bool, time: Timestamp, warn: @escaping (String) -> Void) {
     self.warn = warn
     self.reader = reader
-    self.fresh = fresh
+    // A statement sees every earlier append to a table, as it does for any other stream.
+    self.fresh = fresh || reader.view.kind == .table
     self.time = time
   }
 
@@ -76,14 +77,12 @@ final class ViewTable: RowTable {
       guard !isReleased else { return reader.release(snapshot: snapshot) }
       reply(
         result.flatMap { page in
-          guard page.changes == pinnedAt ?? page.changes else {
+          guard page.offsets == pinnedAt ?? page.offsets else {
             let detail = "The view \"\(scan.stream)\" restarted during the statement. Run it again."
             return .failure(Problem(.sqlUnavailable, detail))
           }
-          if pinnedAt == nil, let warning = page.warning(aboutView: scan.stream) {
-            warn(warning)
-          }
-          pinnedAt = page.changes
+          if pinnedAt == nil { page.warnings(about: reader.view).forEach(warn) }
+          pinnedAt = page.offsets
           positions[scan.id] = Position(
             lastKey: page.rows.last?.key, offset: position.offset + page.rows.count,
             hasMore: page.hasMore)

@@ -96,11 +96,13 @@ final class StatementExecution: SteppedProducer {
     onCompiled(names)
   }
 
-  private func open(_ stream: String, reply: @escaping @Sendable (SQLError?) -> Void) {
+  typealias OpenReply = @Sendable (Result<[DeclaredColumn], SQLError>) -> Void
+
+  private func open(_ stream: String, reply: @escaping OpenReply) {
     source.open(stream) { [self] failure in
       switch failure {
-      case nil: reply(nil)
-      case .statement(let error): reply(error)
+      case nil: reply(.success(source.columns(of: stream)))
+      case .statement(let error): reply(.failure(error))
       case .request(let problem): fail(problem)
       }
     }
@@ -189,7 +191,7 @@ final class StatementExecution: SteppedProducer {
 
     init(execution: Confined<StatementExecution>) { self.execution = execution }
 
-    func open(stream: String, reply: @escaping @Sendable (SQLError?) -> Void) {
+    func open(stream: String, reply: @escaping OpenReply) {
       relay { $0.open(stream, reply: reply) }
     }
     func next(_ scan: TableScan, reply: @escaping @Sendable (ScanBatch?) -> Void) {

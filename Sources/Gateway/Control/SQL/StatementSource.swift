@@ -43,7 +43,15 @@ final class StatementSource {
   }
 
   /// The streams and views that have been authorized.
-  var openedNames: [String] { (Array(snapshots.keys) + rowTables.keys).sorted() }
+  var openedNames: [String] {
+    Set((Array(snapshots.keys) + rowTables.keys).map(HistoryName.stream)).sorted()
+  }
+
+  /// The columns that a source has declared for a table that has been opened.
+  func columns(of table: String) -> [DeclaredColumn] {
+    guard preview == nil, export == nil else { return [] }
+    return request.engine.stream(named: HistoryName.stream(of: table))?.spec.columns?.declared ?? []
+  }
 
   var totals: ScanTotals {
     var totals = scanned
@@ -65,9 +73,10 @@ final class StatementSource {
     case request(Problem)
   }
 
-  /// Authorizes `name` and fixes the stream's tails. Calls `reply` with nil on success.
-  func open(_ name: String, reply: @escaping (OpenFailure?) -> Void) {
-    if snapshots[name] != nil || rowTables[name] != nil { return reply(nil) }
+  /// Authorizes `table` and fixes the stream's tails. Calls `reply` with nil on success.
+  func open(_ table: String, reply: @escaping (OpenFailure?) -> Void) {
+    if snapshots[table] != nil || rowTables[table] != nil { return reply(nil) }
+    let name = HistoryName.stream(of: table)
     guard ResourceName.isReadableStream(name) else { return reportMissing(name, reply) }
     do throws(Problem) {
       try request.require(.readStreams, on: name)
@@ -79,7 +88,7 @@ final class StatementSource {
       }
     }
     let engine = request.engine
-    guard engine.isClustered else { return fixTails(of: name, reply) }
+    guard engine.isClustered else { return fixTails(of: table, reply) }
     // Another node may have created or replaced the stream a moment ago.
     let confined = Confined((self, reply), to: request.executor)
     engine.refreshCatalog(.stream, named: name, on: request.executor) { error in
@@ -87,7 +96,7 @@ final class StatementSource {
       if let error, engine.stream(named: name) == nil {
         return reply(.request(Problem(error, of: .stream)))
       }
-      source.fixTails(of: name, reply)
+      source.fixTails(of: table, reply)
     }
   }
 
@@ -108,7 +117,7 @@ final class StatementSource {
       }
       reply(result)
     }
-    let isAllowed = scopes.allow(.readStreams, on: scan.stream)
+    let isAllowed = scopes.allow(.readStreams, on: HistoryName.stream(of: scan.stream))
     if isAllowed, let table = rowTables[scan.stream] { return table.next(scan, reply: count) }
     // The worker is not trusted to scan only the streams that it has opened.
     guard isAllowed, let snapshot = snapshots[scan.stream] else {
@@ -133,12 +142,13 @@ final class StatementSource {
     rowTables = [:]
   }
 
-  private func fixTails(of name: String, _ reply: @escaping (OpenFailure?) -> Void) {
+  private func fixTails(of table: String, _ reply: @escaping (OpenFailure?) -> Void) {
+    let name = HistoryName.stream(of: table)
     guard let stream = request.engine.stream(named: name), !request.engine.hasExpired(stream) else {
       return reportMissing(name, reply)
     }
     do throws(Problem) {
-      if let reader = try ViewReader(of: stream, request) {
+      if table == name, let reader = try ViewReader(of: stream, request) {
         rowTables[name] = ViewTable(reader, fresh: fresh, time: request.loop.gateway.clock.now) {
           [weak self] in self?.staleViewWarnings.append($0)
         }
@@ -152,7 +162,7 @@ final class StatementSource {
     request.loop.tails.source.refresh(stream.shards, on: request.executor) { error in
       let (source, reply) = confined.value
       if let error { return reply(.request(Problem(LogError(error)))) }
-      source.snapshots[name] = StreamSnapshot(stream)
+      source.snapshots[table] = StreamSnapshot(stream)
       reply(nil)
     }
   }

@@ -138,7 +138,7 @@ final class TemporaryQuery {
     guard consumer != nil else { return }
     self.plan = plan
     session = queries.runner.open(
-      settings.definition, state: .temporary,
+      settings.adopting(plan).definition, state: .temporary,
       lost: relay { [self] (error: SQLError) in fail(error) },
       reply: relay { [self] result in
         if case .failure(let error) = result { return fail(error) }

@@ -92,6 +92,7 @@ enum StreamHandlers {
       return fields
     }
     try TierHandler.checkBucket(for: fields, request.engine)
+    if fields.isTable == .set(true) { try await request.refreshShards(stream.shards) }
     let revision = try request.expectedRevision(of: stream.version, .stream)
     let changed = try await request.change(.stream) {
       request.engine.changeStream(

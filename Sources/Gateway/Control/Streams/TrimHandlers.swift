@@ -19,7 +19,7 @@ enum TrimHandlers {
     let results: [Result<JSONObject, Problem>] = await request.wait { reply in
       let all = JoinAll(stream.shards.count, then: reply)
       for shard in stream.shards {
-        trim(shard, position, isDryRun: isDryRun, request) { all.finish(shard.index, $0) }
+        trim(shard, of: stream, position, isDryRun: isDryRun, request) { all.finish(shard.index, $0) }
       }
     }
     var done: [JSONValue] = []
@@ -56,7 +56,7 @@ enum TrimHandlers {
         facts: [("tail", .text(shard.tail.description))])
     }
     let document = try await request.call {
-      trim(shard, position, isDryRun: isDryRun, request, reply: $0)
+      trim(shard, of: stream, position, isDryRun: isDryRun, request, reply: $0)
     }
     request.respond(document, headers: Request.noCache)
   }
@@ -82,16 +82,28 @@ enum TrimHandlers {
   }
 
   private static func trim(
-    _ shard: Shard, _ position: Position, isDryRun: Bool, _ request: Request,
+    _ shard: Shard, of stream: Stream, _ position: Position, isDryRun: Bool, _ request: Request,
     reply: @escaping @Sendable (Result<JSONObject, Problem>) -> Void
   ) {
     let executor = request.executor
     let engine = request.engine
     let deadline = request.deadline
-    @Sendable func trim(before offset: Offset) {
-      if isDryRun { return reply(.success(preview(of: shard, before: offset))) }
+    let queries = request.loop.gateway.attachedQueries
+    @Sendable func delete(before offset: Offset) {
       engine.trim(shard, before: offset, until: deadline, on: executor) {
         reply($0.map { document(of: shard, $0) }.mapError { Problem($0) })
+      }
+    }
+    @Sendable func trim(before offset: Offset) {
+      if isDryRun { return reply(.success(preview(of: shard, before: offset))) }
+      guard let table = engine.stream(of: stream.use)?.table, let queries else {
+        return delete(before: offset)
+      }
+      let anyRow = RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1))
+      queries.rows(of: table, anyRow, fresh: true, on: executor) { result in
+        guard let failure = result.failure else { return delete(before: offset) }
+        let detail = "The table has not stored the rows of these records yet. \(failure.message)"
+        reply(.failure(Problem(.ownerUnavailable, detail)))
       }
     }
     switch position {

@@ -51,7 +51,7 @@ package struct Appender {
     let hasWaited =
       request.timeout != nil
       && loop.gateway.clock.monotonic - request.arrivalTime > .milliseconds(1)
-    guard request.quotas.isEmpty, stream.acceptsJSON, !hasWaited,
+    guard request.quotas.isEmpty, stream.acceptsJSON, stream.table == nil, !hasWaited,
       let record = SingleRecord(json: body, key: nil, traceParent: nil, loop.limits)
     else { return false }
     loop.shardRotation &+= 1
@@ -64,6 +64,7 @@ package struct Appender {
   /// Reserves storage quota for `batch` and appends it.
   /// - Throws: `quota_full`, in which case `completion` is not called.
   func append(_ batch: AppendBatch, then completion: @escaping Completion) throws(Problem) {
+    try stream.checkRows(batch.drafts)
     var batch = batch
     let groups = request.loop.appendGroups
     for (shard, _) in batch.drafts { groups.send(shard) }

@@ -7,7 +7,7 @@ import Wire
 package enum DirectAppend {
   package static let handler: Route.DirectHandler = { request, loop in
     let (head, body) = (request.head, request.exchange.body)
-    guard let stream = loop.engine.stream(named: head.streamName), stream.view == nil,
+    guard let stream = loop.engine.stream(named: head.streamName), stream.rows == nil,
       stream.quota == nil, stream.acceptsJSON, !loop.engine.hasExpired(stream),
       !loop.engine.mayBeOutdated(stream: head.streamName),
       head.shardIndex ?? 0 < stream.shards.count,

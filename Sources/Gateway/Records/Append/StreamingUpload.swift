@@ -270,6 +270,7 @@ final class StreamingUpload {
 
   private func append(_ batch: UploadBatch) {
     do throws(Problem) {
+      try stream.checkRows(batch.drafts)
       try request.holdRoom(for: batch.drafts.reduce(0) { $0 + $1.draft.byteCount }, in: stream)
     } catch {
       abortProblem = error

@@ -223,6 +223,7 @@ package struct InboxReceiver {
     switch outcome {
     case .challenge(let response): response.send(to: request)
     case .records(let records, let stream, let response):
+      try stream.checkRows(records.lazy.map { ($0.shard, $0.draft) })
       SplitAppend(records, to: stream, for: request, activity) { result in
         switch result {
         case .failure(let problem): reject(InboxRejection(problem))

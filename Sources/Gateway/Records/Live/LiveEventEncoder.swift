@@ -118,7 +118,8 @@ struct LiveWriter {
       }
       switch filter.verdict(for: record, &selection) {
       case .match:
-        write(record, selection.projection, slot: slot, &encoder, into: &buffer)
+        let value = filter.replacement(for: record) ?? selection.projection
+        write(record, value, slot: slot, &encoder, into: &buffer)
         if let remaining = filter.remaining { filter.remaining = remaining - 1 }
       case .failure:
         write(selection.skippedRecord(shard: scope.shardIndex(of: slot)), slot: slot, into: &buffer)

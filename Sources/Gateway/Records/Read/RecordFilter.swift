@@ -16,6 +16,7 @@ struct RecordFilter {
   private enum Predicate {
     case key([UInt8])
     case anyKey([[UInt8]])
+    case fitsTable
   }
 
   /// A record must satisfy all of these.
@@ -25,6 +26,8 @@ struct RecordFilter {
   /// The number of records that may still be returned.
   var remaining: Int?
   let until: Until?
+  /// Whether the records are shown as the changes of a table's rows.
+  private var showsRows = false
   /// If set, a record with a timestamp in the future does not end a read up to a time.
   private let clock: (any TimeSource)?
 
@@ -44,6 +47,25 @@ struct RecordFilter {
     if keys.count != 1 { predicates.append(.anyKey(keys)) }
   }
 
+  /// This filter without the records that a table rejects, and with `null` for each record that deletes a row.
+  var showingRows: RecordFilter {
+    var filter = self
+    filter.predicates.append(.fitsTable)
+    filter.showsRows = true
+    return filter
+  }
+
+  /// The value that a live read shows in place of a matching record's, if any.
+  @inline(__always)
+  func replacement(for record: RecordView) -> ByteBuffer? {
+    showsRows ? Self.deletion(by: record) : nil
+  }
+
+  /// Returns `null` if the record has the delete marker of change data capture.
+  static func deletion(by record: RecordView) -> ByteBuffer? {
+    record.deleteMarker == true ? ByteBuffer(staticString: "null") : nil
+  }
+
   /// Decides about the next record. A record with another key is never reported as a failure.
   @inline(__always)
   func verdict(for record: RecordView, _ selection: inout SelectionCursor) -> Verdict {
@@ -56,6 +78,7 @@ struct RecordFilter {
       case .key(let key): guard record.key?.elementsEqual(key) == true else { return false }
       case .anyKey(let keys):
         guard keys.contains(where: { record.key?.elementsEqual($0) == true }) else { return false }
+      case .fitsTable: guard record.fitsTable else { return false }
       }
     }
     return true
@@ -97,7 +120,7 @@ struct RecordFilter {
     for predicate in predicates {
       switch predicate {
       case .key(let key): buffer.writeBytes(key)
-      case .anyKey: preconditionFailure("only live reads have several keys, and they have no ETag")
+      case .anyKey, .fitsTable: preconditionFailure("live rows have no ETag")
       }
     }
   }

@@ -25,6 +25,7 @@ package enum StreamDocument {
       let setting: JSONValue = tier.local.map { ["local": .duration($0)] } ?? .null
       document["tier"] = .some(setting)
     }
+    if stream.table != nil { document["table"] = true }
     if let limits = LimitsDocument.value(spec.limits) { document["limits"] = limits }
     LifecycleDocument.write(stream, into: &document)
     document["created_at"] = .time(stream.createdAt)
@@ -45,7 +46,8 @@ package enum StreamDocument {
     var fields = StreamFields()
     guard let body else { return fields }
     let object = try JSONFields(
-      body, known: ["shards", "retention", "labels", "limits"] + LifecycleDocument.names + ["tier"])
+      body,
+      known: ["shards", "retention", "labels", "limits"] + LifecycleDocument.names + ["tier", "table"])
     fields.lifecycle = try LifecycleDocument.fields(in: object, now: now)
     if let shards = try object.integer("shards", in: 1...shardsMax) {
       fields.shardCount = .set(shards)
@@ -59,6 +61,10 @@ package enum StreamDocument {
     }
     fields.limits = try LimitsDocument.changes(in: object, LimitKind.ofStreams)
     fields.tierLocal = try tierLocal(in: object)
+    if let value = object["table"] {
+      guard let isTable = value.asBool else { throw JSONFields.wrongType("/table", "true or false") }
+      fields.isTable = .set(isTable)
+    }
     return fields
   }
 

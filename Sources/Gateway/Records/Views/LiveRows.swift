@@ -1,4 +1,4 @@
-// Serves the live rows of a view: a snapshot, and then the changes that follow it.
+// Serves the live rows of a view or table: a snapshot, and then the changes that follow it.
 import GatewayCore
 import NIOCore
 import QueryRuntime
@@ -13,16 +13,18 @@ import Wire
 final class LiveRows: SteppedProducer {
   /// The event ID during a snapshot. A client that reconnects with it gets a new snapshot.
   static let snapshotID = "snapshot"
+  /// The limit of a `TailReader`.
+  static let shardsMax = 64
   private static let pageBytesMax = 256 << 10
   private static let pageRowsMax = 5000
   private static let changesMissing = Problem(
     .ownerMoved, "The latest changes of the view are not available yet. Reconnect.")
 
-  /// The rows with keys after those of the previous range, which were all read at one offset of the changes.
+  /// The rows with keys after those of the previous range, which were all read at the same offsets of the changes.
   private struct KeyRange {
     /// The last key, or nil if the range has no upper bound.
     var end: ByteBuffer?
-    var offset: Offset
+    var offsets: [Offset]
   }
 
   private let request: Request
@@ -37,6 +39,7 @@ final class LiveRows: SteppedProducer {
   private var isClosed = false
   /// The view's state as the client knows it.
   private var reportedState = QueryStatus.State.running
+  private var reportedWarnings: [String] = []
   /// The statement that the client's rows began with.
   private var statementNumber: Int64
   private weak var follower: TailReader?
@@ -54,11 +57,11 @@ final class LiveRows: SteppedProducer {
   var exchange: any Exchange { request.exchange }
   var settings: TailSettings { hub.settings }
   private var hub: TailHub { request.loop.tails }
-  private var changes: Shard { reader.stream.shards[0] }
+  private var changes: [Shard] { reader.stream.shards }
   private var headers: Headers { (format == .lines ? ReadFormat.lines : .events).liveHeaders }
 
-  private func cursor(at offset: Offset, isEnded: Bool = false) -> Cursor {
-    reader.cursor(at: offset, mark: format == .lines ? nil : request.access.mark, isEnded: isEnded)
+  private func cursor(at offsets: [Offset], isEnded: Bool = false) -> Cursor {
+    reader.cursor(at: offsets, mark: format == .lines ? nil : request.access.mark, isEnded: isEnded)
   }
 
   /// Continues from `cursor` if the changes after it are available, and otherwise sends a snapshot.
@@ -68,11 +71,11 @@ final class LiveRows: SteppedProducer {
     request.staysOpen()
     guard let cursor else { return readPage(fresh: fresh) }
     refresh { [self] in
-      guard let offset = reader.offset(of: cursor),
-        (changes.earliest...changes.tail).contains(offset)
+      guard let offsets = reader.offsets(of: cursor),
+        zip(changes, offsets).allSatisfy({ $0.earliest <= $1 && $1 <= $0.tail })
       else { return readPage(fresh: fresh) }
-      open(id: self.cursor(at: offset).encoded())
-      follow(from: offset)
+      open(id: self.cursor(at: offsets).encoded())
+      follow(from: offsets)
     }
   }
 
@@ -97,16 +100,16 @@ final class LiveRows: SteppedProducer {
       case .failure(let problem): fail(problem)
       case .success(let page):
         if ranges.isEmpty { announceSnapshot() }
-        report(page.state)
+        report(page.state, warnings: page.inputWarnings)
         write(page.rows)
         let hasMore = keys.map { ranges.count + 1 < $0.count } ?? page.hasMore
         ranges.append(
-          KeyRange(end: hasMore ? key ?? page.rows.last?.key : nil, offset: page.changes))
+          KeyRange(end: hasMore ? key ?? page.rows.last?.key : nil, offsets: page.offsets))
         guard !hasMore else { return proceed { [self] in readPage() } }
-        let offsets = ranges.map(\.offset)
-        refresh { [self] in
-          correct(offsets.reduce(page.changes, min)..<offsets.reduce(page.changes, max))
-        }
+        let offsets = ranges.map(\.offsets)
+        let first = offsets.reduce(page.offsets) { zip($0, $1).map(min) }
+        let last = offsets.reduce(page.offsets) { zip($0, $1).map(max) }
+        refresh { [self] in correct(from: first, to: last) }
       }
     }
   }
@@ -123,33 +126,40 @@ final class LiveRows: SteppedProducer {
     exchange.write(chunk)
   }
 
-  /// Sends the changes at `offsets` that happened after the page with their key was read.
-  private func correct(_ offsets: Range<Offset>) {
-    guard !offsets.isEmpty else { return finishSnapshot(at: offsets.upperBound) }
+  /// Sends the changes between these offsets that happened after the page with their key was read.
+  private func correct(from offsets: [Offset], to ends: [Offset]) {
+    guard let shard = offsets.indices.first(where: { offsets[$0] < ends[$0] }) else {
+      return finishSnapshot(at: ends)
+    }
     let confined = Confined(self, to: hub.executor)
     hub.source.read(
-      changes, from: offsets.lowerBound, bytesMax: Self.pageBytesMax, on: hub.executor
+      changes[shard], from: offsets[shard], bytesMax: Self.pageBytesMax, on: hub.executor
     ) { outcome in
       // A read can reply at once, and a long run of such replies would overflow the stack.
-      confined.executor.execute { confined.value.correct(offsets, with: outcome) }
+      confined.executor.execute { confined.value.correct(shard, offsets, ends, with: outcome) }
     }
   }
 
-  private func correct(_ offsets: Range<Offset>, with outcome: ReadOutcome) {
+  private func correct(
+    _ shard: Int, _ offsets: [Offset], _ ends: [Offset], with outcome: ReadOutcome
+  ) {
     guard !isClosed else { return }
     switch outcome {
     case .frames(let chunk):
       var missed: [OutputRecord] = []
-      chunk.forEachRecord(from: offsets.lowerBound) { record in
-        guard record.offset < offsets.upperBound else { return false }
-        guard let key = record.key.map({ ByteBuffer(bytes: $0) }), keys?.contains(key) != false,
-          record.offset >= offsetOfPage(with: key)
+      chunk.forEachRecord(from: offsets[shard]) { record in
+        guard record.offset < ends[shard] else { return false }
+        guard record.fitsTable, let key = record.key.map({ ByteBuffer(bytes: $0) }),
+          keys?.contains(key) != false, record.offset >= offsetsOfPage(with: key)[shard]
         else { return true }
-        missed.append(OutputRecord(key: key, value: ByteBuffer(bytes: record.value)))
+        let deletion = reader.view.kind == .table ? RecordFilter.deletion(by: record) : nil
+        missed.append(OutputRecord(key: key, value: deletion ?? ByteBuffer(bytes: record.value)))
         return true
       }
       write(missed)
-      proceed { [self] in correct(min(chunk.end, offsets.upperBound)..<offsets.upperBound) }
+      var next = offsets
+      next[shard] = min(chunk.end, ends[shard])
+      proceed { [self] in correct(from: next, to: ends) }
     case .trimmed: restart()
     case .failed(let error): fail(Problem(error))
     case .atTail, .beyondTail:
@@ -157,7 +167,7 @@ final class LiveRows: SteppedProducer {
     }
   }
 
-  private func offsetOfPage(with key: ByteBuffer) -> Offset {
+  private func offsetsOfPage(with key: ByteBuffer) -> [Offset] {
     var (low, high) = (0, ranges.count - 1)
     while low < high {
       let middle = (low + high) / 2
@@ -165,28 +175,31 @@ final class LiveRows: SteppedProducer {
         .lexicographicallyPrecedes(key.readableBytesView)
       if isBefore == true { low = middle + 1 } else { high = middle }
     }
-    return ranges[low].offset
+    return ranges[low].offsets
   }
 
-  private func finishSnapshot(at offset: Offset) {
-    let data: JSONValue = ["cursor": .string(reader.cursor(at: offset).encoded())]
-    let id = cursor(at: offset).encoded()
+  private func finishSnapshot(at offsets: [Offset]) {
+    let data: JSONValue = ["cursor": .string(reader.cursor(at: offsets).encoded())]
+    let id = cursor(at: offsets).encoded()
     exchange.write(BodyChunk { RowEvents(format).write("ready", data, id: id, into: &$0) })
-    follow(from: offset)
+    follow(from: offsets)
   }
 
   // MARK: The changes
 
-  private func follow(from offset: Offset) {
+  private func follow(from offsets: [Offset]) {
     if hub.isDraining { return fail(.stopping) }
     // The rows can include a commit whose changes could not be appended yet.
-    guard offset <= changes.tail else { return fail(Self.changesMissing) }
+    guard zip(offsets, changes).allSatisfy({ $0 <= $1.tail }) else {
+      return fail(Self.changesMissing)
+    }
     close()
+    var filter = keys.map { RecordFilter(anyKeyOf: $0.map { Array(buffer: $0) }) }
+    if reader.view.kind == .table { filter = (filter ?? .everything).showingRows }
     let tail = TailRequest(
-      stream: reader.stream, shardIndex: nil, format: format,
-      filter: keys.map { RecordFilter(anyKeyOf: $0.map { Array(buffer: $0) }) },
-      mark: cursor(at: offset).mark, onGap: { [self] in restart() })
-    let follower = TailReader(tail, from: [offset], exchange, on: hub)
+      stream: reader.stream, shardIndex: nil, format: format, filter: filter,
+      mark: cursor(at: offsets).mark, onGap: { [self] in restart() })
+    let follower = TailReader(tail, from: offsets, exchange, on: hub)
     self.follower = follower
     follower.start()
   }
@@ -204,7 +217,7 @@ final class LiveRows: SteppedProducer {
   /// Updates this node's offsets of the changes, which another node may own.
   private func refresh(then proceed: @escaping () -> Void) {
     let confined = Confined((self, proceed), to: hub.executor)
-    hub.source.refresh([changes], on: hub.executor) { error in
+    hub.source.refresh(changes, on: hub.executor) { error in
       let (rows, proceed) = confined.value
       guard !rows.isClosed else { return }
       if let error { rows.fail(Problem(LogError(error))) } else { proceed() }
@@ -229,14 +242,16 @@ final class LiveRows: SteppedProducer {
   /// Whether the response is still open. A `TailReader` may have taken it over.
   var isOpen: Bool { exchange.onClose != nil }
 
-  /// Sends a `status` event if the view has stopped or resumed following its input.
-  func report(_ state: QueryStatus.State) {
-    guard state != reportedState, state != .starting, !isSlow else { return }
-    reportedState = state
+  /// Sends a `status` event if the view has stopped or resumed following its input, or has other warnings.
+  func report(_ state: QueryStatus.State, warnings: [String]) {
+    let state = state == .starting ? reportedState : state
+    guard state != reportedState || warnings != reportedWarnings, !isSlow else { return }
+    (reportedState, reportedWarnings) = (state, warnings)
     var data: JSONObject = ["state": .string(state.rawValue)]
-    if let warning = state.warning(aboutView: reader.stream.name) {
+    if let warning = state.warning(aboutView: reader.stream.name, kind: reader.view.kind) {
       data["message"] = .string(warning)
     }
+    if !warnings.isEmpty { data["warnings"] = .texts(warnings) }
     exchange.write(BodyChunk { RowEvents(format).write("status", .object(data), into: &$0) })
   }
 
@@ -249,8 +264,8 @@ final class LiveRows: SteppedProducer {
   private func fail(_ problem: Problem) {
     close()
     guard isStarted else { return ReadHandlers.fail(request, isEvents: format != .lines, problem) }
-    guard changes.isRemoved, format != .lines else { return interrupt(problem, as: format) }
-    let end = cursor(at: changes.tail, isEnded: true)
+    guard changes[0].isRemoved, format != .lines else { return interrupt(problem, as: format) }
+    let end = cursor(at: changes.map(\.tail), isEnded: true)
     exchange.write(BodyChunk { LiveEventEncoder.writeEnd(.deleted, at: end, into: &$0) })
     exchange.finish()
   }

@@ -1,4 +1,4 @@
-// Handles the routes that read the rows of a view. Every node serves them, and fetches rows from the view's owner.
+// Handles the routes that read the rows of a view or table. Every node serves them, and fetches rows from the owner.
 import GatewayCore
 import NIOCore
 import QueryRuntime
@@ -37,12 +37,13 @@ package enum RowHandlers {
       case .success(let found):
         request.loop.metrics.countRead(records: found.rows.count)
         let next = found.hasMore ? found.rows.last?.key.map { String(buffer: $0) } : nil
-        let cursor = reader.cursor(at: found.changes).encoded()
+        let cursor = reader.cursor(at: found.offsets).encoded()
         var members: JSONObject = ["cursor": .string(cursor)]
         if found.state.isStale { members["view_state"] = .string(found.state.rawValue) }
-        if found.hasStoppedUpstream, let warning = found.warning(aboutView: reader.stream.name) {
-          members["warnings"] = [.string(warning)]
-        }
+        let warnings =
+          found.hasStoppedUpstream
+          ? found.warnings(about: reader.view) : found.upstreamWarnings(about: reader.view)
+        if !warnings.isEmpty { members["warnings"] = .texts(warnings) }
         request.respondJSON(headers: Request.noStore + found.headers(reader)) { buffer in
           page.write(found.rows, next: next, members: members, into: &buffer) {
             $0.write(into: &$1)
@@ -74,7 +75,7 @@ package enum RowHandlers {
             return request.fail(missingRow(key, of: reader, in: found))
           }
           request.loop.metrics.countRead(records: 1)
-          let cursor = (ReadHeader.cursor, reader.cursor(at: found.changes).encoded())
+          let cursor = (ReadHeader.cursor, reader.cursor(at: found.offsets).encoded())
           request.respondJSON(headers: Request.noStore + [cursor] + found.headers(reader)) {
             $0.writeImmutableBuffer(row.value)
           }
@@ -106,15 +107,16 @@ package enum RowHandlers {
 
   private static func missingRow(_ key: String, of reader: ViewReader, in rows: ViewRows) -> Problem
   {
+    let rule =
+      reader.view.kind == .table
+      ? "that of the row's records"
+      : "the value of the GROUP BY term, or a JSON array if there are several terms or none"
     var problem = Problem(
       .rowNotFound,
-      "The view \"\(reader.stream.name)\" has no row with this key. The key is the value of the "
-        + "GROUP BY term, or a JSON array if there are several terms or none. To include the "
-        + "latest records, add ?fresh=true.",
+      "The \(reader.view.kind.rawValue) \"\(reader.stream.name)\" has no row with this key. The key "
+        + "is \(rule). To include the latest records, add ?fresh=true.",
       facts: [("view", .text(reader.stream.name)), ("key", .text(key))])
-    if let warning = rows.warning(aboutView: reader.stream.name) {
-      problem.detail += " " + warning
-    }
+    for warning in rows.warnings(about: reader.view) { problem.detail += " " + warning }
     problem.headers = rows.headers(reader)
     return problem
   }
@@ -151,7 +153,13 @@ package enum RowHandlers {
       request.respond(204, Headers(), nil)
       return true
     }
-    let rows = LiveRows(request, try ViewReader(request), format: format, keys: keys)
+    let reader = try ViewReader(request)
+    guard reader.stream.shards.count <= LiveRows.shardsMax else {
+      throw Query.invalid(
+        "live",
+        "A table with more than \(LiveRows.shardsMax) shards cannot be followed. Follow a view of it.")
+    }
+    let rows = LiveRows(request, reader, format: format, keys: keys)
     do throws(Problem) {
       if !request.isHead { try request.countLive() }
       rows.start(from: cursor, fresh: fresh)
@@ -195,8 +203,7 @@ extension LiveFormat {
 
 extension ViewRows {
   fileprivate func headers(_ reader: ViewReader) -> [(name: String, value: String)] {
-    guard let warning = warning(aboutView: reader.stream.name) else { return [] }
-    return state.isStale
-      ? [(ReadHeader.viewState, state.rawValue)] : FilterReportHeaders().fields(warnings: [warning])
+    (state.isStale ? [(ReadHeader.viewState, state.rawValue)] : [])
+      + FilterReportHeaders().fields(warnings: upstreamWarnings(about: reader.view))
   }
 }

@@ -1,4 +1,4 @@
-// Reads the rows of one view for a request, on any node.
+// Reads the rows of one view or table for a request, on any node.
 import GatewayCore
 import NIOCore
 import QueryRuntime
@@ -6,26 +6,25 @@ import Wire
 
 /// Must be used only on the request's event loop.
 package struct ViewReader {
-  /// The stream of the view's changes, which has one shard.
+  /// The stream of the changes. That of a view has one shard.
   let stream: Stream
-  let view: ContinuousQuery
+  package let view: ContinuousQuery
   private let queries: Queries
   private let executor: any Executor
 
   /// Creates a reader of the view that the request's path names.
   init(_ request: Request) throws(Problem) {
     let name = try request.name()
-    guard
-      let reader = try request.engine.stream(named: name).flatMap({ stream throws(Problem) in
-        try ViewReader(of: stream, request)
-      })
+    guard let stream = request.engine.stream(named: name), !request.engine.hasExpired(stream),
+      let reader = try ViewReader(of: stream, request)
     else { throw request.missing(.view, name) }
     self = reader
   }
 
-  /// Returns nil unless `stream` belongs to a view.
+  /// Returns nil unless `stream` belongs to a view or is a table.
   package init?(of stream: Stream, _ request: Request) throws(Problem) {
-    guard let view = stream.view else { return nil }
+    guard let view = stream.rows else { return nil }
+    if view.kind == .table { stream.markUsed() }
     self.stream = stream
     self.view = view
     queries = try request.queries()
@@ -44,6 +43,7 @@ package struct ViewReader {
 
   /// Replies with `ContinuousPlan.keyColumn`, or with nil if it is unknown.
   package func findKeyColumn(then: @escaping (String?) -> Void) {
+    guard view.kind == .view else { return then(nil) }
     let confined = Confined(then, to: executor)
     queries.summaries(of: [view], on: executor) { confined.value($0.values.first?.keyColumn) }
   }
@@ -55,16 +55,16 @@ package struct ViewReader {
     queries.release(snapshot: snapshot, of: view, on: executor)
   }
 
-  func cursor(at offset: Offset, mark: String? = nil, isEnded: Bool = false) -> Cursor {
+  func cursor(at offsets: [Offset], mark: String? = nil, isEnded: Bool = false) -> Cursor {
     ReadScope(
       incarnation: stream.incarnation, shardIndex: nil, mark: mark, restores: stream.restores
     )
-    .cursor(at: [offset], isEnded: isEnded)
+    .cursor(at: offsets, isEnded: isEnded)
   }
 
   /// Returns nil if the cursor belongs to another stream, or to changes that were lost in a restore.
-  func offset(of cursor: Cursor) -> Offset? {
-    try? ReadTarget(stream, nil, ReadQuery()).offsets(of: cursor).first
+  func offsets(of cursor: Cursor) -> [Offset]? {
+    try? ReadTarget(stream, nil, ReadQuery()).offsets(of: cursor)
   }
 }
 
@@ -82,7 +82,7 @@ extension Problem {
 
 extension ContinuousQuery.Kind {
   /// The plural in API paths and commands.
-  package var collection: String { self == .view ? "views" : "queries" }
+  package var collection: String { self == .view ? "views" : self == .query ? "queries" : "streams" }
   package var notFound: ErrorCode { self == .view ? .viewNotFound : .queryNotFound }
 }
 
@@ -93,6 +93,8 @@ extension Request {
     let advice =
       may(.manageQueries, name) && engine.query(other, named: name) != nil
       ? "the \(other.rawValue) with this name is at /v1/\(other.collection)/\(name)"
+      : kind == .view && may(.readStreams, name) && engine.stream(named: name) != nil
+        ? "the stream with this name has rows at /v1/views/\(name)/rows if it is declared as a table"
       : "create it with PUT /v1/\(kind.collection)/\(name)"
     return Problem(
       kind.notFound, "The \(kind.rawValue) \"\(name)\" does not exist; \(advice).",

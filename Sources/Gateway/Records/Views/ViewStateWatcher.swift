@@ -41,13 +41,23 @@ final class ViewStateWatcher: LoopService {
     var seen: Set<UInt64> = []
     let views = readers.map(\.view).filter { seen.insert($0.incarnation).inserted }
     let watcher = Confined(self, to: executor)
-    queries?.summaries(of: views, on: executor) { watcher.value.report($0) }
+    guard let queries, !views.isEmpty else { return schedulePoll() }
+    let all = JoinAll<[String]>(views.count) { [executor] found in
+      let warnings = Dictionary(uniqueKeysWithValues: zip(views.map(\.incarnation), found))
+      queries.summaries(of: views, on: executor) { watcher.value.report($0, warnings) }
+    }
+    for (index, view) in views.enumerated() {
+      queries.findWarnings(about: view, on: executor) { all.finish(index, $0) }
+    }
   }
 
-  private func report(_ summaries: [UInt64: QuerySummary]) {
+  private func report(_ summaries: [UInt64: QuerySummary], _ warnings: [UInt64: [String]]) {
     readers.removeAll { $0.rows?.isOpen != true }
     for reader in readers {
-      if let state = summaries[reader.view.incarnation]?.state { reader.rows?.report(state) }
+      let id = reader.view.incarnation
+      if let state = summaries[id]?.state, let warnings = warnings[id] {
+        reader.rows?.report(state, warnings: warnings)
+      }
       reader.rows?.checkStatement()
     }
     schedulePoll()

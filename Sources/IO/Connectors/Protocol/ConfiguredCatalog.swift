@@ -83,6 +83,9 @@ package struct ConfiguredCatalog: Equatable {
     return (name, key.map { JSONPointer(tokens: $0) })
   }
 
+  /// The JSON Schema of the source's stream with this index.
+  package func schema(at index: Int) -> JSONValue? { streams[index]["stream"]?["json_schema"] }
+
   /// Adds a destination's stream.
   package mutating func add(_ plan: SinkPlan, generation: Int64, keepsOlder: Bool, sync: Int64) {
     let stream: JSONObject = [

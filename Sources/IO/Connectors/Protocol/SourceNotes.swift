@@ -1,4 +1,5 @@
 // What Millrace itself stores in a source's position: the progress of mirrored streams, and known differences.
+import EngineCore
 import Wire
 
 /// Stored as the state of a stream that no source has, so that earlier versions can read the position.
@@ -6,8 +7,13 @@ package struct SourceNotes: Equatable, Sendable {
   package struct Mirror: Equatable, Sendable {
     /// Every existing key has a record at or after these offsets.
     var start: [Offset]
-    /// The tails at which the current refresh began, or nil if none is in progress.
+    /// The tails at which the current refresh began, or nil if none is in progress. It is empty until they are known,
+    /// and the source appends nothing meanwhile.
     var refresh: [Offset]?
+    /// Whether the source marks the end of the refresh. Otherwise the refresh ends with the run.
+    var isMarked = false
+    /// Whether the source has marked the end, so that only the deletes remain.
+    var isEnding = false
   }
 
   static let stream = StreamName(namespace: nil, name: "_millrace")
@@ -22,9 +28,15 @@ package struct SourceNotes: Equatable, Sendable {
     func encode(_ offsets: [Offset]) -> JSONValue { .texts(offsets.map(\.description)) }
     var streams = JSONObject()
     for (incarnation, mirror) in mirrors.ordered(by: { $0.key < $1.key }) {
-      streams[String(incarnation)] = [
+      var members: JSONObject = [
         "start": encode(mirror.start), "refresh": mirror.refresh.map(encode) ?? .null,
       ]
+      if mirror.isMarked {
+        // An earlier version would end the refresh with its next run, which may not have sent all rows.
+        (members["marked_refresh"], members["refresh"]) = (members["refresh"], .some(.null))
+      }
+      if mirror.isEnding { members["ending"] = true }
+      streams[String(incarnation)] = .object(members)
     }
     let notes: JSONValue = [
       "mirrors": .object(streams), "differences": .array(differences.map(\.document)),
@@ -43,9 +55,47 @@ extension SourceNotes {
     }
     let notes = state["stream"]?["stream_state"]
     for (name, mirror) in notes?["mirrors"]?.asObject ?? [:] {
+      let marked = decode(mirror["marked_refresh"])
       mirrors[UInt64(name) ?? 0] = Mirror(
-        start: decode(mirror["start"]) ?? [], refresh: decode(mirror["refresh"]))
+        start: decode(mirror["start"]) ?? [], refresh: marked ?? decode(mirror["refresh"]),
+        isMarked: marked != nil, isEnding: mirror["ending"] == true)
     }
     differences = notes?["differences"]?.asArray?.compactMap { CopyDifference($0) } ?? []
+  }
+}
+
+extension SourceNotes {
+  package func isRefreshing(_ stream: Stream) -> Bool {
+    mirrors[stream.incarnation]?.refresh != nil
+  }
+
+  package func isMarked(_ stream: Stream) -> Bool { mirrors[stream.incarnation]?.isMarked == true }
+
+  /// Begins a refresh that ends with the run. The stream's tails must be current.
+  package mutating func beginRefresh(of stream: Stream) {
+    mirrors[stream.incarnation] = Mirror(start: start(of: stream), refresh: stream.shards.map(\.tail))
+  }
+
+  /// Applies the mark of a snapshot's start or end.
+  mutating func mark(_ stream: Stream, isEnd: Bool) {
+    guard isEnd else {
+      return mirrors[stream.incarnation] = Mirror(start: start(of: stream), refresh: [], isMarked: true)
+    }
+    if isRefreshing(stream) { mirrors[stream.incarnation]?.isEnding = true }
+  }
+
+  private func start(of stream: Stream) -> [Offset] {
+    mirrors[stream.incarnation]?.start ?? stream.shards.map { _ in .zero }
+  }
+
+  package mutating func keepMirrors(of streams: [Stream]) {
+    let kept = Set(streams.map(\.incarnation))
+    mirrors = mirrors.filter { kept.contains($0.key) }
+  }
+
+  /// A table needs no entry afterwards, because its rows say which keys exist.
+  mutating func finishRefresh(of stream: Stream) {
+    let refresh = mirrors[stream.incarnation]?.refresh
+    mirrors[stream.incarnation] = stream.table == nil ? refresh.map { Mirror(start: $0) } : nil
   }
 }

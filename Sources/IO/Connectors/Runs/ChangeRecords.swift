@@ -3,19 +3,6 @@ import EngineCore
 import Wire
 
 extension RecordView {
-  private static let marker = JSONPointer(tokens: ["_ab_cdc_deleted_at"])
-
-  /// Whether the record is `null` and has a key, which deletes that key from a table.
-  var isTombstone: Bool { key != nil && contentType == nil && value.first == UInt8(ascii: "n") }
-
-  /// Whether the delete marker is set, or nil if the record does not have that field.
-  var deleteMarker: Bool? {
-    guard contentType == nil else { return nil }
-    return JSONScanner.locate(Self.marker, in: value).map {
-      value[$0.lowerBound] != UInt8(ascii: "n")
-    }
-  }
-
   /// Whether the record key consists of other values than these fields. Their order does not matter.
   func hasKey(otherThan fields: [JSONPointer]) -> Bool {
     guard let key else { return false }

@@ -1,4 +1,4 @@
-// Finds the keys of a mirrored stream that its source did not send again in a refresh.
+// Finds the keys of a stream that its source did not send again in a refresh.
 import EngineCore
 import NIOCore
 import RunJournals
@@ -10,10 +10,22 @@ final class MirrorSweep {
   /// One scan of a shard, for the keys whose hash has the remainder `index` modulo `count`.
   private struct Pass {
     var shard: Shard
-    var key: [JSONPointer]
+    var route: SourceRoute
     var earlier: Range<Offset>
-    var index, count: UInt64
+    var index: UInt64 = 0
+    var count: UInt64 = 1
+    /// Keys of a table's rows, whose earlier records may have been trimmed.
+    var keys: Set<[UInt8]> = []
   }
+
+  /// The rows of a table whose keys follow `after`.
+  private struct Rows {
+    var route: SourceRoute
+    var refresh: [Offset]
+    var after: ByteBuffer?
+  }
+
+  typealias Reply = (Result<[TargetFrame]?, CheckpointFailure>) -> Void
 
   /// Bounds the keys in memory.
   private static let recordsPerPass = 1_000_000
@@ -25,16 +37,24 @@ final class MirrorSweep {
   private(set) var hasRespelledKeys = false
   private let services: RunServices
   private let extras: FrameExtras
+  private let tables: TableAccess
   private var passes: [Pass] = []
+  private var unread: [Rows] = []
   private var keys: Set<[UInt8]> = []
   private var respelled: Set<[UInt8]> = []
 
-  init(_ routes: [SourceRoute], _ notes: SourceNotes, extras: FrameExtras, _ services: RunServices)
-  {
-    (self.extras, self.services) = (extras, services)
+  init(
+    _ routes: [SourceRoute], _ notes: SourceNotes, extras: FrameExtras, _ services: RunServices,
+    _ tables: TableAccess
+  ) {
+    (self.extras, self.services, self.tables) = (extras, services, tables)
     for route in routes {
-      let stream = route.stream
-      guard let mirror = notes.mirrors[stream.incarnation], let refresh = mirror.refresh else {
+      let stream = services.engine.stream(of: route.stream.use) ?? route.stream
+      guard let mirror = notes.mirrors[stream.incarnation], let refresh = mirror.refresh,
+        refresh.contains(where: { $0 > .zero })
+      else { continue }
+      guard stream.table == nil else {
+        unread.append(Rows(route: route, refresh: refresh))
         continue
       }
       for (shard, (start, end)) in zip(stream.shards, zip(mirror.start, refresh)) where start < end
@@ -42,23 +62,45 @@ final class MirrorSweep {
         let count = UInt64(
           end.distance(from: min(end, max(start, shard.earliest))) / Self.recordsPerPass + 1)
         passes += (0..<count).map {
-          Pass(shard: shard, key: route.key, earlier: start..<end, index: $0, count: count)
+          Pass(shard: shard, route: route, earlier: start..<end, index: $0, count: count)
         }
       }
     }
   }
 
   /// Replies with the next deletes, or with nil at the end. All records of the refresh must be durable.
-  func next(reply: @escaping (Result<[TargetFrame]?, CheckpointFailure>) -> Void) {
-    guard let pass = passes.popLast() else { return reply(.success(nil)) }
-    (keys, respelled) = ([], [])
-    scan(pass, from: pass.earlier.lowerBound, Confined(reply, to: services.executor))
+  func next(reply: @escaping Reply) {
+    if var pass = passes.popLast() {
+      (keys, respelled) = (exchange(&pass.keys, with: []), [])
+      return scan(pass, from: pass.earlier.lowerBound, Confined(reply, to: services.executor))
+    }
+    guard let rows = unread.popLast() else { return reply(.success(nil)) }
+    passes = zip(rows.route.stream.shards, rows.refresh).map {
+      Pass(shard: $0, route: rows.route, earlier: $1..<$1)
+    }
+    collect(rows, remaining: Self.recordsPerPass / 2, reply)
   }
 
-  private func scan(
-    _ pass: Pass, from start: Offset,
-    _ reply: Confined<(Result<[TargetFrame]?, CheckpointFailure>) -> Void>
-  ) {
+  /// Adds about `remaining` keys of the table to the passes of its shards.
+  private func collect(_ rows: Rows, remaining: Int, _ reply: @escaping Reply) {
+    tables.readRows(rows.route.stream, rows.after) { [self] result in
+      guard case .success(let page) = result else { return reply(result.map { _ in nil }) }
+      for key in page.rows.compactMap(\.key) {
+        let hash = key.withUnsafeReadableBytes { KeyHash.xxh64($0) }
+        passes[rows.route.stream.shard(forKeyHash: hash).index].keys.insert(Array(buffer: key))
+      }
+      var rest = rows
+      rest.after = page.rows.last?.key
+      guard !page.hasMore || page.rows.count >= remaining else {
+        return collect(rest, remaining: remaining - page.rows.count, reply)
+      }
+      if page.hasMore { unread.append(rest) }
+      passes.removeAll(where: \.keys.isEmpty)
+      reply(.success([]))
+    }
+  }
+
+  private func scan(_ pass: Pass, from start: Offset, _ reply: Confined<Reply>) {
     let confined = Confined(self, to: services.executor)
     services.engine.read(pass.shard, from: start, bytesMax: 1 << 20, on: services.executor) {
       outcome in
@@ -85,13 +127,16 @@ final class MirrorSweep {
       }
       if record.isTombstone {
         respelled.remove(Array(key))
-      } else if key.contains(UInt8(ascii: ".")), record.contentType == nil,
-        RecordKey.text(of: pass.key, in: record.value, isMirrored: true)?.elementsEqual(key)
+      } else if pass.route.isMirrored, key.contains(UInt8(ascii: ".")), record.contentType == nil,
+        RecordKey.text(of: pass.route.key, in: record.value, isMirrored: true)?.elementsEqual(key)
           == false
       {
         respelled.insert(Array(key))
       }
-      if pass.earlier.contains(record.offset), !record.isTombstone {
+      // Without `mirror`, a stream that is no table can also have records of clients, which are no rows.
+      if pass.earlier.contains(record.offset),
+        pass.route.isMirrored ? !record.isTombstone : record.deleteMarker == false
+      {
         keys.insert(Array(key))
       } else {
         keys.remove(Array(key))
@@ -113,25 +158,5 @@ final class MirrorSweep {
         to: &frames[frames.count - 1].builder)
     }
     return frames
-  }
-}
-
-extension SourceNotes {
-  package func isRefreshing(_ stream: Stream) -> Bool {
-    mirrors[stream.incarnation]?.refresh != nil
-  }
-
-  /// The stream's tails must be current.
-  package mutating func beginRefresh(of stream: Stream) {
-    mirrors[stream.incarnation, default: Mirror(start: stream.shards.map { _ in .zero })].refresh =
-      stream.shards.map(\.tail)
-  }
-
-  package mutating func keepMirrors(of streams: [Stream]) {
-    mirrors = mirrors.filter { entry in streams.contains { $0.incarnation == entry.key } }
-  }
-
-  mutating func finishRefreshes() {
-    mirrors = mirrors.mapValues { Mirror(start: $0.refresh ?? $0.start) }
   }
 }

@@ -1,4 +1,4 @@
-// Supplies a sink with the current rows of its view, if it starts with them, and then with its stream's records.
+// Supplies a sink with the current rows of its view or table, if it starts with them, and then with its stream's records.
 import EngineCore
 import NIOCore
 import RunJournals
@@ -88,7 +88,7 @@ package final class SinkInput {
   private func readPage(of current: Snapshot, _ reply: @escaping (Item) -> Void) {
     current.read(current.lastKey) { [self] page in
       guard !reader.stream.shards[0].isRemoved else { return reply(.ended(.streamGone)) }
-      guard let page else { return retry("The view's rows cannot be read yet. Retrying.", reply) }
+      guard let page else { return retry("The current rows cannot be read yet. Retrying.", reply) }
       snapshot?.page = ScanBatch(rows: page.rows, startingAt: .zero, time: current.time)
       snapshot?.lastKey = page.rows.last?.key
       snapshot?.hasMore = page.hasMore

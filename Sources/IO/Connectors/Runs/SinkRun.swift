@@ -247,7 +247,9 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     for warning in filterObservations.warnings where loggedFilterWarnings.insert(warning).inserted {
       client.run(logs: .warn, "Check the filter. \(warning)")
     }
-    if mode != .append, reader.stream.view == nil { detectChanges(in: batch) }
+    if mode != .append, reader.stream.view == nil, mode != .overwrite || reader.stream.table == nil {
+      detectChanges(in: batch)
+    }
     let (written, firstMisfit) = batch.output.isEmpty ? (0, nil) : send(batch)
     let end = firstMisfit ?? batch.source.range.upperBound
     input.advance(batch, to: end)

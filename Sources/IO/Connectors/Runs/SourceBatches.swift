@@ -9,7 +9,14 @@ package struct SourceRoute {
   package var stream: Stream
   /// The fields that form a record's key. If empty, records have no key.
   package var key: [JSONPointer]
+  /// Whether the user has set `mirror`, which also normalizes the spelling of keys.
   package var isMirrored = false
+  /// How the server learns that a snapshot has ended, or nil if it deletes no keys after one.
+  package var snapshotEnd: SnapshotEnd?
+  /// Whether no other resource or route appends to the stream.
+  package var isOnlyWriter = false
+
+  package enum SnapshotEnd { case mark, endOfRun }
 
   package init(name: StreamName, stream: Stream, key: [JSONPointer]) {
     self.name = name

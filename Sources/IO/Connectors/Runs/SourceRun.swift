@@ -1,11 +1,13 @@
 // Runs a source: appends its records to streams, each batch together with the state that covers it.
+import DequeModule
 import EngineCore
+import NIOCore
 import RunJournals
 import StorageCore
 import Wire
 
 /// Confined to its connector's executor. The run lasts until its last record is durable.
-package final class SourceRun: ConnectorRun, ProcessClient {
+package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
   /// Reading pauses while more than this many bytes are waiting to become durable.
   private static let writingBytesMax = 16 << 20
   /// Above this size, records are appended even though no state covers them yet.
@@ -22,7 +24,18 @@ package final class SourceRun: ConnectorRun, ProcessClient {
   private var batches: SourceBatches
   private var states: SourceStates
   private let isRepeating: Bool
-  private let mirrored: [SourceRoute]
+  private let routes: [SourceRoute]
+  private let tables: TableAccess
+  private let refreshes: SourceRefreshes
+  /// The marks of snapshots that take effect with the next state.
+  private var marks: [(route: Int, isEnd: Bool)] = []
+  /// Set while the program's output waits for a refresh or a change of the catalog.
+  private var isHolding = false
+  private var heldLines = Deque<ByteBuffer>()
+  /// Handles the program's exit, once the held lines have been handled.
+  private var heldExit: (() -> Void)?
+  /// Commits before this one may end within a transaction, because records were appended before their state.
+  private var firstWholeCommit: UInt64 = 0
   private var process: ConnectorProcess?
   private var isReadingPaused = false
   private var programFailure: ConnectorFailure?
@@ -47,14 +60,16 @@ package final class SourceRun: ConnectorRun, ProcessClient {
   ///   - isRepeating: Whether every run reads some streams from the beginning.
   package init(
     _ opened: OpenedRun, _ routes: [SourceRoute], _ matcher: StreamMatcher, _ states: SourceStates,
-    isRepeating: Bool, creator: String?, _ services: RunServices, client: any RunClient
+    isRepeating: Bool, creator: String?, _ services: RunServices, _ tables: TableAccess,
+    client: any RunClient
   ) {
     self.services = services
     self.client = client
     self.states = states
     self.isRepeating = isRepeating
-    mirrored = routes.filter { states.notes.isRefreshing($0.stream) }
+    (self.routes, self.tables) = (routes, tables)
     writer = SourceWriter(opened, engine: services.engine, on: services.executor)
+    refreshes = SourceRefreshes(routes, states.notes, writer, services, tables)
     batches = SourceBatches(
       routes, matcher, extras: writer.extras, storeFrameBytesMax: services.engine.frameBytesMax)
     quota = SourceQuota(
@@ -77,8 +92,25 @@ package final class SourceRun: ConnectorRun, ProcessClient {
       if process == nil { end(failure) } else { process?.stop() }
     }
     watchSilence()
-    process = ConnectorProcess.start(
+    let process = ConnectorProcess.start(
       plan, services.processes, client: self, on: services.eventLoop)
+    if !hasEnded { self.process = process }
+    advanceRefreshes(of: process)
+  }
+
+  /// Whether the run has left a commit in only some of its targets.
+  package var isWithinCommit: Bool { writer.isCopying }
+
+  /// Replies with `SourceProgress.ends`.
+  package func findEnds(of streams: [Stream], reply: @escaping ([UInt64: [Offset]]) -> Void) {
+    writer.whenNotCopying { [self] in
+      var ends: [UInt64: [Offset]] = [:]
+      guard !writer.isCopying, writer.lastDurableCommit >= firstWholeCommit else { return reply(ends) }
+      for stream in streams where !refreshes.loading.contains(stream.incarnation) {
+        ends[stream.incarnation] = stream.shards.map(writer.end)
+      }
+      reply(ends)
+    }
   }
 
   package func stop() {
@@ -93,17 +125,25 @@ package final class SourceRun: ConnectorRun, ProcessClient {
     lastOutput = services.clock.monotonic
     isLastLineUnterminated = lines.isUnterminated
     lines.forEach { line in
-      // No state may be saved after a lost message.
-      if hasLostMessage { return }
-      do throws(LostMessage) {
-        try output.read(line) { handle($0, $1, of: process) }
-      } catch {
-        lose(error)
-        process.stop()
-      }
+      if isHolding { heldLines.append(ByteBuffer(bytes: line)) } else { read(line, of: process) }
     }
-    if batches.bytes > Self.uncoveredBytesMax { appendEarly() }
-    if writer.bytes > Self.writingBytesMax, !isReadingPaused {
+    limitMemory(of: process)
+  }
+
+  private func read(_ line: UnsafeRawBufferPointer, of process: ConnectorProcess) {
+    // No state may be saved after a lost message.
+    if hasLostMessage { return }
+    do throws(LostMessage) {
+      try output.read(line) { handle($0, $1, of: process) }
+    } catch {
+      lose(error)
+      process.stop()
+    }
+  }
+
+  private func limitMemory(of process: ConnectorProcess) {
+    if batches.bytes > Self.uncoveredBytesMax, !isHolding { appendEarly() }
+    if writer.bytes > Self.writingBytesMax || isHolding, !isReadingPaused {
       isReadingPaused = true
       process.pauseReading()
     }
@@ -128,7 +168,12 @@ package final class SourceRun: ConnectorRun, ProcessClient {
         return process.stop()
       }
       states.apply(state)
+      for mark in exchange(&marks, with: []) {
+        states.notes.mark(routes[mark.route].stream, isEnd: mark.isEnd)
+      }
       commit(batches.drain(state.scope))
+      if firstWholeCommit == .max { firstWholeCommit = writer.lastCommit }
+      advanceRefreshes(of: process)
     case .message, .other:
       if case .other = read, JSONRepair.isRecordOrState(line, onlyRecord: true) {
         client.runIgnoredRecord()
@@ -145,6 +190,11 @@ package final class SourceRun: ConnectorRun, ProcessClient {
       {
         states.notes.differences.note(gap)
       }
+      if case .message(type: "TRACE", let message) = read,
+        let table = TableMessage(trace: message["trace"])
+      {
+        handle(table, of: process)
+      }
       if let programFailure = read.report(to: client, line: line) {
         self.programFailure = programFailure.combined(up: self.programFailure)
       }
@@ -153,7 +203,14 @@ package final class SourceRun: ConnectorRun, ProcessClient {
 
   private func add(_ record: RecordLine, of process: ConnectorProcess) {
     switch batches.add(record) {
-    case .requested:
+    case .requested(let route):
+      // The record would precede the snapshot's offsets, and its row would be deleted at the end.
+      guard !marks.contains(where: { $0.route == route && !$0.isEnd }) else {
+        hasLostMessage = true
+        programFailure = ConnectorFailure(
+          .system, "The source sent no state between the start of a snapshot and its first record.")
+        return process.stop()
+      }
       guard record.isRepaired else { return }
       client.runRepairedRecord()
       warnOnce(
@@ -177,6 +234,55 @@ package final class SourceRun: ConnectorRun, ProcessClient {
     }
   }
 
+  // MARK: Tables
+
+  var notes: SourceNotes {
+    get { states.notes }
+    set { states.notes = newValue }
+  }
+
+  var isInterrupted: Bool { hasEnded || wasStopped || hasLostMessage || cause != nil }
+
+  private func handle(_ message: TableMessage, of process: ConnectorProcess) {
+    guard case .requested(let index) = batches.matcher.match(message.stream) else { return }
+    let route = routes[index]
+    switch message.content {
+    case .snapshotStarted where route.snapshotEnd == .mark: marks.append((index, false))
+    case .snapshotComplete where route.snapshotEnd == .mark: marks.append((index, true))
+    case .columns(let schema) where route.isOnlyWriter:
+      hold(process) { [tables] reply in
+        tables.declareColumns(route.stream, schema) { reply($0.failure) }
+      }
+    default: break
+    }
+  }
+
+  private func advanceRefreshes(of process: ConnectorProcess) {
+    guard SourceRefreshes.haveWork(in: notes) else { return }
+    hold(process) { [self] in refreshes.advance(self, endsRun: false, reply: $0) }
+  }
+
+  /// Keeps the program's later output until `work` has replied, which it must not do within the call.
+  private func hold(_ process: ConnectorProcess, during work: (@escaping SourceRefreshes.Reply) -> Void) {
+    isHolding = true
+    work { [self] failure in
+      guard !hasEnded else { return }
+      cause = cause ?? failure?.end
+      // A later state would belong to records that follow the unfinished work.
+      if isInterrupted {
+        hasLostMessage = true
+        self.process?.stop()
+      }
+      isHolding = false
+      while !isHolding, let line = heldLines.popFirst() {
+        line.withUnsafeReadableBytes { read($0, of: process) }
+      }
+      guard !isHolding else { return }
+      heldExit.take()?()
+      resumeReadingIfPossible()
+    }
+  }
+
   private func warnOnce(_ message: String) {
     guard warnings.count < Self.warningsMax,
       warnings.insert(message.cut(toBytes: 1 << 10)).inserted
@@ -185,7 +291,7 @@ package final class SourceRun: ConnectorRun, ProcessClient {
   }
 
   private func resumeReadingIfPossible() {
-    guard isReadingPaused, writer.bytes < Self.writingBytesMax / 2 else { return }
+    guard isReadingPaused, !isHolding, writer.bytes < Self.writingBytesMax / 2 else { return }
     isReadingPaused = false
     lastOutput = services.clock.monotonic
     process?.resumeReading()
@@ -200,12 +306,13 @@ package final class SourceRun: ConnectorRun, ProcessClient {
         "The source sent more than \(Self.uncoveredBytesMax >> 20) MiB of records without a state "
           + "message. They are being appended now, and will be duplicated if the run fails.")
     }
+    firstWholeCommit = .max
     commit(batches.takeAll())
   }
 
   /// Commits `frames` with the current state, or fails the run if they exceed a quota. Earlier commits still become
   /// durable, and the next run resumes after them.
-  private func commit(_ frames: [TargetFrame]) {
+  func commit(_ frames: [TargetFrame]) {
     // A later state would skip the rejected records.
     guard !quota.isExceeded else { return }
     do throws(StorageQuotaExceeded) {
@@ -245,13 +352,19 @@ package final class SourceRun: ConnectorRun, ProcessClient {
   func process(_ process: ConnectorProcess, ended end: ProcessEnd) {
     self.process = nil
     if let cause { return self.end(cause) }
-    let exitedCleanly = end.cause == .exited(0) && !end.wasStopped && programFailure == nil
+    guard !isHolding else {
+      return heldExit = { [unowned self] in self.process(process, ended: end) }
+    }
+    let exitedCleanly =
+      end.cause == .exited(0) && !end.wasStopped && programFailure == nil && !hasLostMessage
     do throws(LostMessage) {
       try output.end(isUnterminated: isLastLineUnterminated) { handle($0, $1, of: process) }
     } catch {
       // Any other exit reports its own error and saves no further state.
       if exitedCleanly { lose(error) }
     }
+    // The last message can be a state that follows a mark.
+    guard !isHolding else { return self.process(process, ended: end) }
     if let incompleteStream, programFailure == nil, !wasStopped, case .exited = end.cause {
       programFailure = ConnectorFailure(
         .system,
@@ -261,45 +374,16 @@ package final class SourceRun: ConnectorRun, ProcessClient {
     // Records after the last state are committed only if the run succeeded.
     if exitedCleanly, programFailure == nil, incompleteStream == nil { commit(batches.takeAll()) }
     let isDone = exitedCleanly && programFailure == nil && incompleteStream == nil
-    guard isDone, !mirrored.isEmpty else { return finish(isDone: isDone, end) }
-    sweep(MirrorSweep(mirrored, states.notes, extras: writer.extras, services), end)
-  }
-
-  /// Deletes the keys that have vanished from the mirrored streams, and then completes the run.
-  private func sweep(_ sweep: MirrorSweep, _ end: ProcessEnd) {
-    guard programFailure == nil, !wasStopped else { return finish(isDone: false, end) }
-    writer.finish(nil) { [self] in
-      sweep.next { [self] result in
-        guard !hasEnded else { return }
-        switch result {
-        case .failure(let failure): self.end(failure.end)
-        case .success(let frames?):
-          for frame in frames { commit([frame]) }
-          self.sweep(sweep, end)
-        case .success(nil):
-          noteDifferences(after: sweep)
-          states.notes.finishRefreshes()
-          commit([])
-          finish(isDone: true, end)
-        }
-      }
-    }
-  }
-
-  private func noteDifferences(after sweep: MirrorSweep) {
-    if sweep.hasMissedKeys {
-      let message =
-        "Earlier records of a mirrored stream were trimmed, so copies can still have rows "
-        + "that have vanished from the source."
-      states.notes.differences.note(CopyDifference(.trimmedKeys, message, at: services.clock.now))
-    }
-    if sweep.hasRespelledKeys {
-      let message = "The spelling of keys has changed, so copies need another refresh."
-      states.notes.differences.note(CopyDifference(.sourceGap, message, at: services.clock.now))
-    }
-    if let name = batches.keylessMirror {
+    guard isDone else { return finish(isDone: false, end) }
+    if let name = batches.keylessMirror, routes.contains(where: { notes.isRefreshing($0.stream) }) {
       let message = "Records of \(name) lack a field of primary_key, so they cannot be mirrored."
-      states.notes.differences.note(CopyDifference(.lasting, message, at: services.clock.now))
+      notes.differences.note(CopyDifference(.lasting, message, at: services.clock.now))
+    }
+    refreshes.advance(self, endsRun: true) { [self] failure in
+      if let failure { return self.end(failure.end) }
+      guard !hasEnded else { return }
+      let isRefreshed = !routes.contains { notes.isRefreshing($0.stream) }
+      finish(isDone: programFailure == nil && (isRefreshed || !wasStopped), end)
     }
   }
 

@@ -27,6 +27,8 @@ public struct Specification: Sendable {
   var findsColumns: Bool { document["finds_columns"]?.asBool == true }
   /// Whether the destination supports the protocol extensions of the included ones.
   var keepsTables: Bool { document["keeps_tables"]?.asBool == true }
+  /// Whether the source marks its snapshots and declares its columns, as the included ones do.
+  var marksSnapshots: Bool { document["marks_snapshots"]?.asBool == true }
   /// Whether the source sends every existing row again after a reset.
   var resendsRows: Bool { document["resends_rows"]?.asBool == true }
 

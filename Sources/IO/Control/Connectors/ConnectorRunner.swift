@@ -25,6 +25,8 @@ final class ConnectorRunner {
   /// The checkpoint that the last reset discarded.
   private var checkpointBeforeReset: ByteBuffer?
   private var sourceResendsRows = false
+  /// Whether the last commit may have reached only some of its streams. The next run completes it.
+  private var isWithinCommit = false
   private var timer: ScheduledJob?
   private var run: (any ConnectorRun)?
   /// The `check` or `discover` command of the run that is being prepared.
@@ -94,6 +96,7 @@ final class ConnectorRunner {
     journalFailure = nil
     checkpoint = .some(recovery.position(of: settings.generation))
     checkpointBeforeReset = recovery.position(before: settings.generation)
+    isWithinCommit = recovery.endsWithGroup
     inspectSource()
     counters.checkpointAt = recovery.committedAt
     let finished = recovery.finished(of: settings.generation)
@@ -272,11 +275,12 @@ final class ConnectorRunner {
     }
     guard streams.count == wanted.count else { return ended(CheckpointFailure.streamGone.end) }
     do throws(CatalogMismatch) {
-      let start = try SourceStart(wanted, into: streams, from: offer, services.engine)
+      let start = try SourceStart(
+        wanted, into: streams, from: offer, marksSnapshots: specification?.marksSnapshots == true,
+        services.engine)
       isRepeating = !start.catalog.fullRefreshStreams.isEmpty
       open(
-        targets: start.targets,
-        refreshing: start.routes.filter(\.isMirrored).flatMap(\.stream.shards),
+        targets: start.targets, refreshing: start.targets,
         remainder: { SourceStates.position($0, without: start.repeatedStreams) },
         then: { $0.startSource(start, $1, type) })
     } catch {
@@ -296,7 +300,7 @@ final class ConnectorRunner {
       guard self.attempt == attempt else { return }
       switch result {
       case .success(let opened):
-        checkpoint = .some(opened.position)
+        (checkpoint, isWithinCommit) = (.some(opened.position), false)
         let start = Confined({ then(self, opened) }, to: runExecutor.executor)
         let proceed = continuation { (_, _: Void) in start.value() }
         services.engine.refresh(shards, on: runExecutor.executor) { error in
@@ -333,9 +337,13 @@ final class ConnectorRunner {
       states.notes.differences.note(difference)
     }
     start.beginRefreshes(in: &states)
+    let tables = TableAccess(
+      engine: services.engine, queries: services.views.queries, on: runExecutor.executor)
+    // The next run repeats a declaration that has failed.
+    for (stream, schema) in start.discoveredColumns { tables.declareColumns(stream, schema) { _ in } }
     let run = SourceRun(
       opened, start.routes, start.matcher, states, isRepeating: isRepeating == true,
-      creator: connector.createdBy, runServices, client: self)
+      creator: connector.createdBy, runServices, tables, client: self)
     self.run = run
     log.write(
       .info,
@@ -421,6 +429,32 @@ final class ConnectorRunner {
       filterError: filterError, differences: differences,
       isStalled: (run as? SinkRun)?.isStalled ?? false, filterWarning: filterWarning,
       sourceResendsRows: sourceResendsRows)
+  }
+
+  /// Replies with nil while the source's position is unknown.
+  func findProgress(in streams: [Stream], reply: @escaping (SourceProgress?) -> Void) {
+    guard let state = lifecycle?.state, case let checkpoint? = checkpoint else { return reply(nil) }
+    var progress = SourceProgress(isStopped: [.paused, .failed, .backoff].contains(state))
+    guard !streams.isEmpty else { return reply(progress) }
+    if let source = run as? SourceRun {
+      return source.findEnds(of: streams) {
+        progress.ends = $0
+        reply(progress)
+      }
+    }
+    // Only an operator can make such a source continue, so its views do not wait for it.
+    guard !isWithinCommit || state == .paused || state == .failed else { return reply(progress) }
+    let notes = checkpoint?.withUnsafeReadableBytes { SourceStates(array: $0) }?.notes
+    let refreshed = runExecutor.executor.confine { [self, attempt] (isKnown: Bool) in
+      guard isKnown, run == nil, self.attempt == attempt else { return reply(progress) }
+      for stream in streams where notes?.isRefreshing(stream) != true {
+        progress.ends[stream.incarnation] = stream.shards.map(\.tail)
+      }
+      reply(progress)
+    }
+    services.engine.refresh(streams.flatMap(\.shards), on: runExecutor.executor) {
+      refreshed($0 == nil)
+    }
   }
 
   private var differences: [CopyDifference] {
@@ -521,6 +555,7 @@ extension ConnectorRunner: RunClient {
   }
 
   private func ended(_ end: RunEnd) {
+    if let source = run as? SourceRun { isWithinCommit = source.isWithinCommit }
     run = nil
     context = nil
     attempt += 1

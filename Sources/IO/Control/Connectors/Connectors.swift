@@ -59,7 +59,13 @@ public final class Connectors: Sendable {
   }
 
   /// Call it before `start`.
-  package func readViews(through queries: Queries) { services.views.queries = queries }
+  package func readViews(through queries: Queries) {
+    services.views.queries = queries
+    queries.provideSourceProgress { [weak self] connector, streams, reply in
+      guard let self else { return reply(nil) }
+      withRunner(of: connector) { $0?.findProgress(in: streams, reply: reply) ?? reply(nil) }
+    }
+  }
 
   /// Starts all existing connectors and watches for changes.
   public func start() {

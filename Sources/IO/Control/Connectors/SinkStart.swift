@@ -16,6 +16,8 @@ struct SinkStart {
   let stored: SinkPosition?
 
   var keepsTables: Bool { specification?.keepsTables == true }
+  /// Whether a run from the beginning writes the current rows first. `append` writes a table's history instead.
+  private var readsRows: Bool { stream.view != nil || stream.table != nil && plan.mode != .append }
   private var tails: [Offset] { stream.shards.map(\.tail) }
 
   /// A cursor beyond all records carries the ID of the last restore.
@@ -26,7 +28,7 @@ struct SinkStart {
 
   /// Whether each record key is known to identify one row.
   private var isTable: Bool {
-    stream.view != nil
+    stream.rows != nil
       || services.engine.queries(using: stream).contains {
         $0.spec.into == stream.use
           && $0.spec.settings["tables"]?.asTexts?.contains($0.spec.inputs[0].stream.name) == true
@@ -65,7 +67,7 @@ struct SinkStart {
         position.restarts == settings.restarts && position.history ?? history == history
       if position.isComplete, isUnchanged, position.stream?.offsets == tails { return nil }
       // Other programs may empty the table at the start of every run, and a view's rows can have changed.
-      if position.isComplete || !isUnchanged || !keepsTables || stream.view != nil {
+      if position.isComplete || !isUnchanged || !keepsTables || readsRows {
         (position.stream, position.columns) = (nil, nil)
         position.differences.removeAll { $0.cause != .versions }
         (position.missedAt, position.droppedAt) = (nil, nil)
@@ -78,8 +80,8 @@ struct SinkStart {
     let earlier = stored ?? discarded
     position.isChangeStream =
       earlier?.isChangeStream == true && earlier?.stream?.incarnation == stream.incarnation
-      || isMirrored || isTable && stream.view == nil && plan.mode == .overwrite
-    if plan.mode != .overwrite || !position.isChangeStream {
+      || isMirrored || isTable && stream.rows == nil && plan.mode == .overwrite
+    if plan.mode != .overwrite || !position.isChangeStream || readsRows {
       position.differences.removeAll { $0.cause == .versions }
     }
     let hasColumns = plan.schema["properties"]?.asObject?.isEmpty == false
@@ -108,7 +110,7 @@ struct SinkStart {
       position.differences.note(CopyDifference(.surplus, message, at: services.clock.now))
     }
     // The current rows of a view do not show which rows its trimmed changes have deleted.
-    guard stream.view != nil, let read = discarded.stream, read.incarnation == stream.incarnation
+    guard readsRows, let read = discarded.stream, read.incarnation == stream.incarnation
     else { return }
     let hasMissed = zip(read.offsets, stream.shards).contains { $0 < $1.earliest }
     position.missedAt = hasMissed ? services.clock.now : discarded.missedAt
@@ -151,7 +153,7 @@ struct SinkStart {
     (position.confirmedMilliseconds, position.removesUnmatched, position.snapshotAt) = (
       0, true, nil
     )
-    if stream.view != nil, plan.mode != .append || removed > 0 && !keepsEarlierRows {
+    if readsRows, plan.mode != .append || removed > 0 && !keepsEarlierRows {
       position.snapshotAt = services.clock.now
       // After a reset, the table can have rows that the retained changes delete.
       if !keepsEarlierRows { position.stream?.offsets = tails }
@@ -173,14 +175,14 @@ struct SinkStart {
       plan, removal: plan.keepsUnmatched ? .none : removesAll ? .all : .changeRecords,
       sendsDeletes: keepsTables, deletesByRecordKey: isTable && position.removesUnmatched, services)
     let snapshot = position.snapshotAt.map {
-      [view = stream.view, executor = services.executor] time in
+      [view = stream.rows, executor = services.executor] time in
       SinkInput.Snapshot(at: time, endsInput: plan.mode == .overwrite) { after, reply in
         guard let view, let queries else { return reply(nil) }
         let request = RowsRequest(.page(after: after, rowsMax: 10_000, bytesMax: 1 << 20))
         let reply = Confined(reply, to: executor)
         queries.rows(of: view, request, fresh: false, on: executor) { result in
           // Later changes would not bring an older page up to date.
-          guard let page = try? result.get(), page.changes >= start.offsets[0] else {
+          guard let page = try? result.get(), page.includes(start.offsets) else {
             return reply.value(nil)
           }
           reply.value((page.rows, page.hasMore))
@@ -213,6 +215,10 @@ struct SinkStart {
     }
     if isTable {
       members["table"] = .string("\(stream.incarnation)-\(connector.createdAt.milliseconds)")
+    }
+    if stream.rows != nil || stream.spec.columns != nil {
+      let declared = plan.filter?.projection == nil ? stream.spec.columns?.properties : nil
+      members["columns"] = .object(declared ?? [:])
     }
     catalog.extend(0, with: members)
     return catalog

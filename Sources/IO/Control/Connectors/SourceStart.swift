@@ -1,4 +1,4 @@
-// Matches a source's settings with the streams that it offers, and prepares the refresh of mirrored streams.
+// Matches a source's settings with the streams that it offers, and prepares the refresh of mirrored streams and tables.
 import Engine
 import Wire
 
@@ -7,29 +7,56 @@ struct SourceStart {
   private(set) var routes: [SourceRoute] = []
   let matcher: StreamMatcher
 
-  /// - Parameter streams: The Millrace stream for each element of `wanted`.
+  /// - Parameters:
+  ///   - streams: The Millrace stream for each element of `wanted`.
+  ///   - marksSnapshots: Whether the source sends a `TableMessage` for the snapshots and columns of change streams.
   init(
     _ wanted: [SourceStream], into streams: [Stream], from offer: ConfiguredCatalog.Offer,
-    _ engine: Engine
+    marksSnapshots: Bool, _ engine: Engine
   ) throws(CatalogMismatch) {
-    for (wanted, stream) in zip(wanted, streams) {
+    let routeCounts = Dictionary(streams.map { ($0.name, 1) }, uniquingKeysWith: +)
+    for (index, (wanted, stream)) in zip(wanted, streams).enumerated() {
       let (name, key) = try catalog.add(wanted, from: offer)
-      routes.append(SourceRoute(name: name, stream: stream, key: key))
-      guard wanted.isMirrored else { continue }
-      routes[routes.count - 1].isMirrored = true
-      guard !key.isEmpty || !catalog.fullRefreshStreams.contains(name) else {
-        throw CatalogMismatch(
-          description: "The stream \(name) has no primary key. Set primary_key, or remove mirror.")
+      var route = SourceRoute(name: name, stream: stream, key: key)
+      route.isMirrored = wanted.isMirrored
+      route.isOnlyWriter = engine.writerCount(of: stream) == 1 && routeCounts[stream.name] == 1
+      try check(route)
+      if marksSnapshots, catalog.changeStreams.contains(name), route.isOnlyWriter, !key.isEmpty {
+        route.snapshotEnd = .mark
+        catalog.extend(index, with: ["snapshots": true])
+      } else if wanted.isMirrored || stream.table != nil && route.isOnlyWriter {
+        route.snapshotEnd = .endOfRun
       }
-      guard engine.writerCount(of: stream) == 1,
-        streams.count(where: { $0.name == stream.name }) == 1
-      else {
-        throw CatalogMismatch(
-          description: "The stream \(stream.name) has other writers, whose rows a mirror would "
-            + "delete. Give \(name) its own stream, or remove mirror.")
-      }
+      routes.append(route)
     }
     matcher = StreamMatcher(requested: routes.map(\.name), offered: offer.names)
+  }
+
+  private func check(_ route: SourceRoute) throws(CatalogMismatch) {
+    let (name, stream) = (route.name, route.stream)
+    guard !route.key.isEmpty || stream.table == nil else {
+      throw CatalogMismatch(
+        description: "The stream \(name) has no primary key, but \(stream.name) is a table. Set "
+          + "primary_key, or use a stream that is not a table.")
+    }
+    guard route.isMirrored else { return }
+    guard !route.key.isEmpty || !catalog.fullRefreshStreams.contains(name) else {
+      throw CatalogMismatch(
+        description: "The stream \(name) has no primary key. Set primary_key, or remove mirror.")
+    }
+    guard route.isOnlyWriter else {
+      throw CatalogMismatch(
+        description: "The stream \(stream.name) has other writers, whose rows a mirror would "
+          + "delete. Give \(name) its own stream, or remove mirror.")
+    }
+  }
+
+  /// The tables whose columns come from the source's catalog, because the source does not declare them itself.
+  var discoveredColumns: [(stream: Stream, schema: JSONValue)] {
+    routes.enumerated().compactMap { index, route in
+      guard route.snapshotEnd == .endOfRun, route.stream.table != nil else { return nil }
+      return catalog.schema(at: index).map { (route.stream, $0) }
+    }
   }
 
   var targets: [Shard] {
@@ -45,21 +72,25 @@ struct SourceStart {
 
   /// A snapshot does not report the rows that were deleted before it.
   func differenceAfterReset(at time: Timestamp) -> CopyDifference? {
-    routes.first { !$0.isMirrored && !$0.key.isEmpty && catalog.changeStreams.contains($0.name) }
-      .map {
-        let message =
-          "\($0.name) was reset without mirror, so deleted rows can remain in its copies."
-        return CopyDifference(.sourceGap, message, at: time)
-      }
+    let route = routes.first {
+      $0.snapshotEnd == nil && !$0.key.isEmpty && catalog.changeStreams.contains($0.name)
+    }
+    return route.map {
+      let message = "\($0.name) was reset without mirror, so deleted rows can remain in its copies."
+      return CopyDifference(.sourceGap, message, at: time)
+    }
   }
 
   /// Marks the start of each mirrored stream that this run reads from the beginning.
   mutating func beginRefreshes(in states: inout SourceStates) {
     let isFirstRun = states.isEmpty
-    states.notes.keepMirrors(of: routes.filter(\.isMirrored).map(\.stream))
-    for (index, route) in routes.enumerated() where route.isMirrored {
+    states.notes.keepMirrors(of: routes.filter { $0.snapshotEnd != nil }.map(\.stream))
+    for (index, route) in routes.enumerated() where route.snapshotEnd != nil {
+      guard !states.notes.isMarked(route.stream) else { continue }
       if !states.notes.isRefreshing(route.stream) {
-        guard isFirstRun || catalog.fullRefreshStreams.contains(route.name) else { continue }
+        guard route.snapshotEnd == .endOfRun,
+          isFirstRun || catalog.fullRefreshStreams.contains(route.name)
+        else { continue }
         // A source that resumed an earlier refresh would not send all keys.
         states.forget(repeatedStreams)
         states.notes.beginRefresh(of: route.stream)

@@ -54,11 +54,12 @@ extension Queries {
           from: $0.spec.settings["replacement"] ?? $0.spec.settings)
       }, on: executor
     ) { [self] result in
-      guard plan.usesPanes, case .failure(let error) = result, error.unsupportedFeature != nil
+      guard plan.usesPanes || plan.publishesCommits || !plan.declaredTables.isEmpty,
+        case .failure(let error) = result, error.unsupportedFeature != nil
       else { return reply(result) }
-      // During a rolling upgrade, the window stores its records as earlier versions do.
+      // During a rolling upgrade, the statement runs as it does in earlier versions.
       var plan = plan
-      plan.usesPanes = false
+      (plan.usesPanes, plan.publishesCommits, plan.declaredTables) = (false, false, [])
       ensure(
         kind, name, settings, plan, createOnly: createOnly, client: client, on: executor,
         reply: reply)
@@ -111,7 +112,7 @@ extension Queries {
     let now = services.clock.now
     return QueryDraft(
       settings: StoredSettings(settings.adopting(plan)).document,
-      inputs: plan.inputs.map { ($0.stream, settings.start(of: $0, now: now)) },
+      inputs: plan.inputs.map { ($0.stream, settings.start(of: $0, now: now), $0.readsRows) },
       into: settings.into,
       deadLetter: settings.deadLetter, client: client)
   }

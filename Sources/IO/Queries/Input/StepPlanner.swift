@@ -32,6 +32,10 @@ struct StepPlanner {
   private var nextExpiry: Int64?
   /// Whether the results of the records that were taken in are incomplete, as after a change of statement.
   private(set) var hasPendingOutput = false
+  /// Whether the steps end at the commits of the inputs' sources. See `CommitCut`.
+  let publishesCommits: Bool
+  /// Whether the state may hold changes that readers do not see yet.
+  private(set) var isUnpublished: Bool
   private var rotation = 0
   /// The highest watermark, or time of expiry, that upstream queries allow.
   var watermarkLimit = Int64.max
@@ -52,6 +56,9 @@ struct StepPlanner {
     self.position = position
     self.isBounded = isBounded
     usesEventTime = plan.usesEventTime
+    publishesCommits =
+      !isBounded && ([definition] + definition.replacement).contains(where: \.publishesCommits)
+    isUnpublished = publishesCommits
     driving = all.filter { plan.inputs[$0.input].role != .latest }
     numbers = Dictionary(uniqueKeysWithValues: zip(driving, driving.indices))
     latest = all.filter { plan.inputs[$0.input].role == .latest }
@@ -205,18 +212,19 @@ struct StepPlanner {
     hasMore = result.hasMore
     nextClose = result.nextCloseMilliseconds
     (earliestOpen, firstExpiry) = (result.earliestOpenMilliseconds, result.nextExpiryMilliseconds)
-    hasPendingOutput = hasMore && records == 0 && !usesEventTime
+    isUnpublished = publishesCommits && (step.isPartial || hasMore)
+    hasPendingOutput = isUnpublished || hasMore && records == 0 && !usesEventTime
     nextExpiry = result.nextExpiryMilliseconds.map {
       max($0, step.nowMilliseconds + Self.expiryIntervalMilliseconds)
     }
     return records
   }
 
-  /// Records that a page of a view's rows has been taken in. The view's changes are read from the first page's offset
+  /// Records that a page of rows has been taken in. The stream's changes are read from the first page's offsets
   /// on, so they also bring the rows of later pages up to date.
   mutating func seeded(_ input: Int, with page: ViewRows, keepsOffsets: Bool = false) {
     if !keepsOffsets, position.tables[input].seed?.after == nil {
-      position.tables[input].offsets = [page.changes]
+      position.tables[input].offsets = page.offsets
     }
     position.tables[input].seed =
       page.hasMore ? InputPosition.Seed(after: page.rows.last?.key) : nil

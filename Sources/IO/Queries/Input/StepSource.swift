@@ -44,6 +44,9 @@ package final class StepSource {
   /// How long the owners' confirmation that idle shards are reachable and silent stays valid.
   private static let confirmationTime = Duration.milliseconds(250)
 
+  /// How often a view asks whether a source has completed its snapshot, which need not append a record.
+  private static let cutInterval = Duration.milliseconds(200)
+
   /// Indexed like `ContinuousPlan.inputs`.
   package let streams: [Stream]
   /// Whether to skip trimmed records instead of failing. Each such range is added to `skipped`.
@@ -57,6 +60,7 @@ package final class StepSource {
   private(set) var staleViews: [String: String] = [:]
 
   private let engine: Engine
+  private let owner: QueriesReference
   private let clock: any TimeSource
   private let executor: any Executor
   private let readRows: RowsReader
@@ -69,6 +73,10 @@ package final class StepSource {
   private var isStopped = false
   /// The tails at which a preview ends.
   private var ends: [[Offset]]?
+  /// The offsets at which the steps end before newer records are read, if the view publishes only commits.
+  private var cut: CommitCut?
+  /// For each input, the offsets of the last page of rows that was taken in. No cut may precede them.
+  private var seedEnds: [Int: [Offset]] = [:]
   private var confirmedAt: Duration?
   /// Source records that wait until the lookup tables have reached `tails`, which were taken after they were read.
   private var held: (batches: [ContinuousStep.Batch], tails: [[Offset]])?
@@ -90,7 +98,7 @@ package final class StepSource {
     self.endsAtTails = endsAtTails
     self.executor = executor
     self.readRows = readRows
-    engine = services.engine
+    (engine, owner) = (services.engine, services.owner)
     clock = services.clock
     stepBytes = services.tuning.stepBytes
     feed = InputFeed(engine: engine, on: executor)
@@ -105,7 +113,7 @@ package final class StepSource {
 
   package var position: InputPosition { planner.position }
 
-  private var tails: [[Offset]] { ends ?? streams.map { $0.shards.map(\.tail) } }
+  private var tails: [[Offset]] { ends ?? cut?.offsets ?? streams.map { $0.shards.map(\.tail) } }
   private var now: StepPlanner.Now { .init(monotonic: clock.monotonic, wall: clock.now) }
   private func shard(_ input: InputShard) -> Shard { streams[input.input].shards[input.shard] }
 
@@ -135,6 +143,7 @@ package final class StepSource {
     guard let (step, seed) = current else { preconditionFailure("no step awaits a result") }
     current = nil
     let records = planner.advance(step, result, now: clock.monotonic)
+    if !result.hasMore, position.hasReached(tails) { cut = nil }
     // A lookup table is in use as long as its source is, even if it has no new records. The current revision is
     // looked up because the idle TTL may have been set later.
     if records > 0 { for stream in streams { engine.stream(of: stream.use)?.markUsed() } }
@@ -162,7 +171,8 @@ package final class StepSource {
     guard !isStopped else { return }
     let awake = executor.confine { [weak self] (_: Void) in self?.awake() }
     if position.lag(behind: tails) > 0 { hasChanged = true }
-    let delay = hasChanged || gate?.isWaiting == true ? nil : planner.delay(tails, now: now)
+    var delay = hasChanged || gate?.isWaiting == true ? nil : planner.delay(tails, now: now)
+    if planner.isUnpublished { delay = Self.cutInterval }
     waiter = (wake, delay.map { executor.schedule(after: $0) { awake(()) } })
     if hasChanged { executor.execute { awake(()) } }
   }
@@ -229,6 +239,7 @@ package final class StepSource {
 
   private func plan() {
     if let input = position.tables.firstIndex(where: { $0.seed != nil }) { return seed(input) }
+    if planner.publishesCommits, cut == nil { return findCut() }
     if !streams.lazy.map(\.erasureGeneration).elementsEqual(erasureGenerations) {
       (held, erasureGenerations) = (nil, streams.map(\.erasureGeneration))
     }
@@ -243,6 +254,34 @@ package final class StepSource {
       source.confirmedAt = now.monotonic
       source.readSources(at: now)
     }
+  }
+
+  private func findCut() {
+    let known = tails.enumerated().map { input, tails in
+      zip(zip(tails, position.tables[input].offsets).map(max), seedEnds[input] ?? tails).map(max)
+    }
+    guard planner.isUnpublished || position.lag(behind: known) > 0, let queries = owner.queries
+    else {
+      cut = CommitCut(offsets: known)
+      return plan()
+    }
+    queries.findCut(
+      in: streams, from: known, on: executor,
+      reply: resume { source, cut in
+        source.cut = cut
+        source.plan()
+      })
+  }
+
+  /// Whether the inputs may be within a commit after `batches`.
+  private func isPartial(after batches: [ContinuousStep.Batch]) -> Bool {
+    guard let cut else { return false }
+    var reached = position
+    for batch in batches {
+      reached[InputShard(input: batch.input, shard: batch.records.shard)] =
+        batch.records.range.upperBound
+    }
+    return !cut.isComplete || !reached.hasReached(cut.offsets)
   }
 
   private func readSources(at now: StepPlanner.Now) {
@@ -296,11 +335,17 @@ package final class StepSource {
       }
       let isComplete = reached == behind.count { source.planner.isUnread($0, targets) }
       source.held = isComplete ? nil : (sources, targets)
+      let publishes = source.planner.isUnpublished && source.cut?.isComplete == true
       let step = source.planner.step(
         isComplete ? lookups + sources : lookups, source.tails,
         holdsWatermark: !isComplete || planned == nil && !sources.isEmpty,
-        isForced: source.isForced || !source.skipped.isEmpty, now: planned ?? source.now)
-      guard let step else { return source.finish(.caughtUp) }
+        isForced: source.isForced || !source.skipped.isEmpty || publishes,
+        now: planned ?? source.now)
+      guard var step else {
+        source.cut = nil
+        return source.finish(.caughtUp)
+      }
+      step.isPartial = source.isPartial(after: step.batches)
       source.current = (step, nil)
       source.finish(.step(step))
     }
@@ -308,7 +353,7 @@ package final class StepSource {
 
   private func seed(_ input: Int) {
     let (stream, after) = (streams[input], position.tables[input].seed?.after)
-    guard let view = stream.view else { preconditionFailure("only a view has rows") }
+    guard let view = stream.rows else { preconditionFailure("only views and tables have rows") }
     let request = RowsRequest(.page(after: after, rowsMax: 50_000, bytesMax: stepBytes / 4))
     readRows(
       view, request, after == nil,
@@ -317,7 +362,7 @@ package final class StepSource {
         case .failure(let failure):
           source.finish(.failed(.unavailable("view \(stream.name): \(failure.message.dropLast())")))
         case .success(let page)
-        where after != nil && page.changes < source.position.tables[input].offsets[0]:
+        where after != nil && !page.includes(source.position.tables[input].offsets):
           // The changes that are read afterwards would not bring this page up to date.
           source.finish(.failed(.unavailable("view \(stream.name) has older rows than before")))
         case .success(let page):
@@ -326,10 +371,11 @@ package final class StepSource {
             batches: rows.map { [ContinuousStep.Batch(input: input, records: $0)] } ?? [],
             watermarkMilliseconds: source.position.watermarkMilliseconds,
             nowMilliseconds: source.clock.now.milliseconds)
-          step.expiryMilliseconds = .min
+          (step.expiryMilliseconds, step.isPartial) = (.min, source.planner.publishesCommits)
           source.current = (step, (input, page))
           // A preview must also see the changes that bring the first pages up to date with this one.
-          source.ends?[input] = [page.changes]
+          source.ends?[input] = page.offsets
+          source.seedEnds[input] = page.offsets
           source.finish(.step(step))
         }
       })
@@ -355,7 +401,7 @@ package final class StepSource {
       let (from, tail) = (position[input], tails[input.input][input.shard])
       let share = max(stepBytes / 4, (stepBytes - bytes) / remaining.count)
       func batch(of chunk: FrameChunk) -> ContinuousStep.Batch {
-        let range = from..<(endsAtTails ? min(chunk.end, tail) : chunk.end)
+        let range = from..<(endsAtTails || cut != nil ? min(chunk.end, tail) : chunk.end)
         return .init(
           input: input.input, records: .init(shard: input.shard, chunk: chunk, range: range))
       }

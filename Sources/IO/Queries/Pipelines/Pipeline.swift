@@ -50,7 +50,9 @@ package struct Pipeline {
   /// Warns about incomplete tables, and about aggregates and lookups that take the changes of a table for events.
   func warnings(about inputs: [ContinuousPlan.Input], of query: ContinuousQuery) -> [String] {
     zip(inputs, query.spec.inputs).compactMap { input, bound in
-      guard engine.stream(of: bound.stream)?.view == nil else { return nil }
+      guard engine.stream(of: bound.stream)?.view == nil, !bound.isTable, query.kind != .table,
+        !input.table.hasSuffix(HistoryName.suffix)
+      else { return nil }
       guard input.isTable else {
         return (query.kind == .view || input.role == .latest) && carriesChanges(bound.stream)
           ? input.undeclaredTableWarning("has the changes of a view or table") : nil
@@ -63,7 +65,8 @@ package struct Pipeline {
 
   /// Whether queries fill `stream` with the changes of a view or table.
   private func carriesChanges(_ stream: ConnectorSpec.Use) -> Bool {
-    upstream(of: [stream]).contains { query in
+    if engine.stream(of: stream)?.table != nil { return true }
+    return upstream(of: [stream]).contains { query in
       query.kind == .view
         || query.spec.settings["tables"]?.asTexts?.contains(query.spec.inputs[0].stream.name)
           == true

@@ -139,7 +139,8 @@ final class ContinuousStatement {
           + "{\"\(second)\":{\"latest\":true}}\(interval).", at: sources[1])
     }
     return sources.map {
-      .init(table: text.tokens[$0].text, stream: text.tokens[$0].text, role: .source)
+      let name = text.tokens[$0].text
+      return .init(table: name, stream: HistoryName.stream(of: name), role: .source)
     }
       + definition.joins.map {
         .init(table: $0.table, stream: $0.stream, role: $0.kind == .latest ? .latest : .interval)

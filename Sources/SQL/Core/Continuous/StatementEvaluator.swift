@@ -40,6 +40,7 @@ final class StatementEvaluator {
   {
     guard !statement.usesEventTime else { return try EventTimeOperator(statement, state: state) }
     guard let outline else { return try PerRecordOperator(statement) }
+    if statement.definition.keepsTable { return TableKeeper(statement, state: state) }
     if statement.isOverTables { return try TableView(statement, outline: outline, state: state) }
     if !outline.aggregates { return try TopRecordsView(statement, outline: outline, state: state) }
     return outline.showsCurrentValues
@@ -66,7 +67,7 @@ final class StatementEvaluator {
         "The statement exceeded the time limit of \(DurationText.format(timeLimit)) for one step. "
           + "Raise --query-timeout, or simplify the statement.")
     }
-    ChangeData.check(step, of: statement)
+    if !statement.definition.keepsTable { ChangeData.check(step, of: statement) }
     var result = output.finish()
     result.hasMore = result.hasMore || defersLookups
     result.fields.merge(statement.compiled.takeObservations())

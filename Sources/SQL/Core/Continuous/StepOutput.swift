@@ -34,9 +34,8 @@ final class StepOutput {
   var byteCount: Int { buffer.writerIndex + sizes.count * Self.overheadBytes + rejectedBytes }
 
   /// Whether the step has produced or run enough. An operator that leaves work undone sets `result.hasMore`.
-  var isFull: Bool {
-    byteCount >= StepResult.outputBytesTarget || Deadline.nowNanoseconds > softEndNanoseconds
-  }
+  var isFull: Bool { hasEnoughBytes || Deadline.nowNanoseconds > softEndNanoseconds }
+  var hasEnoughBytes: Bool { byteCount >= StepResult.outputBytesTarget }
 
   var mark: Mark { Mark(records: sizes.count, bytes: buffer.writerIndex) }
 

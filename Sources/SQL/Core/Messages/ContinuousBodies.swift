@@ -111,11 +111,33 @@ extension ContinuousDefinition: MessageStruct {
     code(&keepTimes)
     code(&tables)
     code(&views)
+    code(&declaredTables)
+    code(&publishesCommits)
+    code(&keepsTable)
     code(&per)
     code(&windowFilter)
     code(&usesPanes)
     code(&statementNumber)
     code(&replacement)
+  }
+}
+
+extension DeclaredColumn: MessageStruct {
+  package static var blank: Self { Self(name: "") }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&name)
+    code(&scale)
+    code(&ignoresCase)
+  }
+}
+
+extension DeclaredTable: MessageStruct {
+  package static var blank: Self { Self(name: "", columns: []) }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&name)
+    code(&columns)
   }
 }
 
@@ -196,6 +218,7 @@ extension ContinuousPlan.Input: MessageStruct {
     code(&stream)
     code(&role)
     code(&isTable)
+    code(&fields)
   }
 }
 
@@ -306,6 +329,7 @@ extension ContinuousStep: MessageField {
     body.put(outputTime)
     body.put(skipsFailedWindow)
     body.put(sweep)
+    body.put(isPartial)
     body.put(
       batches.map { batch in
         var header = ByteBuffer()
@@ -323,6 +347,7 @@ extension ContinuousStep: MessageField {
     outputTime = try body.take(String?.self)
     skipsFailedWindow = try body.take()
     sweep = try body.take(Sweep?.self)
+    isPartial = try body.take()
     for var header in try body.take([ByteBuffer].self) {
       let input: Int = try header.take()
       guard let frames = body.readSlice(length: try header.take()) else { throw .malformed }

@@ -31,15 +31,15 @@ final class RemoteStatementHost: StatementHost {
     worker.send(WorkerMessage(.finished) { $0.put(outcome) })
   }
 
-  func open(stream: String) throws(SQLError) {
+  func open(stream: String) throws(SQLError) -> [DeclaredColumn] {
     worker.send(WorkerMessage(.open) { $0.put(stream) })
-    let rejection = try communicate { () throws(MessageFailure) in
+    let outcome = try communicate { () throws(MessageFailure) in
       while !requested.isEmpty { try receiveBatch() }
       var response = try worker.receive()
       guard response.kind == .opened else { throw .malformed }
-      return try response.body.take(SQLError?.self)
+      return try response.body.take(Result<[DeclaredColumn], SQLError>.self)
     }
-    if let rejection { throw rejection }
+    return try outcome.get()
   }
 
   func next(_ scan: TableScan) throws(SQLError) -> ScanBatch? {

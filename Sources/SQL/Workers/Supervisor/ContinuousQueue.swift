@@ -45,7 +45,8 @@ final class ContinuousContext: Sendable {
     self.limits = limits
     self.directory = directory
     placement = Mutex(
-      SessionPlacement(workers: limits.queryWorkersMax, sessionsMax: limits.queriesMax))
+      SessionPlacement(
+        workers: limits.queryWorkersMax, sessionsMax: limits.queriesMax + limits.tablesMax))
   }
 }
 

@@ -102,9 +102,11 @@ struct StatementSession {
   private mutating func open(
     _ stream: String, _ delegate: any StatementDelegate
   ) throws(Interruption) {
-    let rejection: SQLError? = try awaitReply { delegate.open(stream: stream, reply: $0) }
-    if rejection == nil { streams.insert(stream) }
-    worker.send(WorkerMessage(.opened) { $0.put(rejection) })
+    let outcome: Result<[DeclaredColumn], SQLError> = try awaitReply {
+      delegate.open(stream: stream, reply: $0)
+    }
+    if case .success = outcome { streams.insert(stream) }
+    worker.send(WorkerMessage(.opened) { $0.put(outcome) })
   }
 
   private mutating func next(

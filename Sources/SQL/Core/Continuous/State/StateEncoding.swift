@@ -28,6 +28,8 @@ enum Keyspace: UInt8 {
   case keepTimes = 10
   /// The rejected changes of joined tables, which are tried again. The second byte is the input's index.
   case deferredChanges = 11
+  /// The next value of each group that has changed since the last published commit. An empty one removes the group.
+  case heldGroups = 12
 
   func byte(in bank: StateBank) -> UInt8 { bank.rawValue + rawValue }
 }

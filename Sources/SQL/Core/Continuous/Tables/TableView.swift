@@ -36,11 +36,13 @@ final class TableView: ContinuousOperator {
   private let feed: SourceFeed
   private let connection: SQLConnection
   private let keyParameter: Int
+  private let publishesCommits: Bool
   /// Nil unless tables are joined.
   private let deferred: DeferredChanges?
 
   init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
     connection = statement.connection
+    publishesCommits = statement.definition.publishesCommits
     keyParameter = Int(sqlite3_bind_parameter_count(statement.compiled.handle)) + 1
     store = try GroupStore(for: statement, outline, in: state)
     let (join, condition): (JoinDeltas, String)
@@ -85,7 +87,13 @@ final class TableView: ContinuousOperator {
       return sink.usedBytes < Self.stepBytesMax
     }
     if try retryDeferred(output) { output.result.hasMore = true }
-    try sink.save(to: store, output: output)
+    if publishesCommits {
+      try store.saveCommit(isPartial: step.isPartial || output.result.hasMore, output: output) {
+        () throws(SQLError) in try sink.save(to: store, output: output)
+      }
+    } else {
+      try sink.save(to: store, output: output)
+    }
     assert(sink.usedBytes == 0, "the next step would apply these changes again")
     try store.finish(step, output: output)
     for table in tables where table.store.hasScannedAll {

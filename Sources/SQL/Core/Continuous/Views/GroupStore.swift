@@ -9,6 +9,7 @@ import Wire
 /// - With `keep`, each group has exactly one entry in `Keyspace.expiry`, at a time no later than its last record. A
 ///   record therefore does not have to move the entry; the entry moves when it becomes due.
 /// - `StateFile.rowCount` is the number of groups that have a row.
+/// - While the store holds changes, it writes only to `Keyspace.heldGroups`, which readers do not see.
 final class GroupStore {
   /// A copy of a stored group.
   struct Saved {
@@ -28,6 +29,12 @@ final class GroupStore {
   }
 
   private static let expiriesPerStepMax = 16_384
+  private static let heldPageGroups = 256
+  private static let heldPagesPerStepMax = 400
+
+  /// False for a table, whose stream already has the changes.
+  var reportsChanges = true
+  private var isHolding = false
 
   private let state: StateFile
   private let bank: StateBank
@@ -71,10 +78,11 @@ final class GroupStore {
   }
 
   func load(_ group: RawBytes) throws(SQLError) -> Saved? {
-    var found = try state.get(key(of: group, hasRow: true))
-    let isHidden = found == nil
-    if isHidden, hasHiddenGroups { found = try state.get(key(of: group, hasRow: false)) }
-    guard let found else { return nil }
+    let held = isHolding ? try state.get(key(of: group, in: .heldGroups)) : nil
+    var found = held == nil ? try state.get(key(of: group, hasRow: true)) : held
+    let isHidden = held.map { $0.first == 0 } ?? (found == nil)
+    if found == nil, hasHiddenGroups { found = try state.get(key(of: group, hasRow: false)) }
+    guard let found, !found.isEmpty else { return nil }
     var saved = Saved(bytes: Array(found))
     var decoder = StateDecoder(found)
     _ = decoder.sized()
@@ -122,6 +130,7 @@ final class GroupStore {
     if keepTimes != nil { try saveTimes(of: group, changed: changed, queued: queued) }
     encode(row, accumulators, changed: changed, queued: queued ?? changed)
     if saved?.bytes.withUnsafeBytes(value.rawBytes.hasSameBytes) == true { return }
+    if isHolding { return try state.put(key(of: group, in: .heldGroups), value.rawBytes) }
     try state.put(key(of: group, hasRow: !row.isEmpty), value.rawBytes)
     if let saved, saved.hasRow == row.isEmpty {
       try state.delete(key(of: group, hasRow: saved.hasRow))
@@ -130,6 +139,7 @@ final class GroupStore {
   }
 
   func remove(_ group: RawBytes, saved: Saved, output: StepOutput) throws(SQLError) {
+    if isHolding { return try state.put(key(of: group, in: .heldGroups), .empty) }
     try state.delete(key(of: group, hasRow: saved.hasRow))
     if keepTimes == .separate { try state.delete(timesKey(of: group)) }
     if saved.isQueued {
@@ -142,6 +152,45 @@ final class GroupStore {
       try state.delete(from: key.rawBytes, to: value.rawBytes)
     }
     emit(.empty, of: group, replacing: saved, to: output)
+  }
+
+  /// Runs `body`, whose changes readers see only if `isPartial` is false, together with those that were held before.
+  /// If they exceed a step, `hasMore` is set.
+  func saveCommit(isPartial: Bool, output: StepOutput, _ body: () throws(SQLError) -> Void)
+    throws(SQLError)
+  {
+    precondition(keepTimes == nil && !hasDistinctValues, "only a view over tables holds changes")
+    let held = KeyRange(.heldGroups, in: bank)
+    let hasHeld = try !state.first(1, in: held).isEmpty
+    isHolding = isPartial || hasHeld
+    defer { isHolding = false }
+    try body()
+    guard !isPartial, hasHeld else { return }
+    isHolding = false
+    for page in 0... {
+      let entries = try state.first(Self.heldPageGroups, in: held)
+      guard let last = entries.last else { return }
+      guard page < Self.heldPagesPerStepMax, page == 0 || !output.hasEnoughBytes else {
+        return output.result.hasMore = true
+      }
+      for (key, value) in entries { try publish(key.dropping(first: 1), value, output: output) }
+      try state.delete(KeyRange(start: held.start, end: last.key.successor))
+    }
+  }
+
+  private func publish(_ group: ByteBuffer, _ held: ByteBuffer, output: StepOutput) throws(SQLError)
+  {
+    defer { withExtendedLifetime((group, held)) {} }
+    let saved = try load(group.rawBytes)
+    var decoder = StateDecoder(held.rawBytes)
+    if held.readableBytes > 0 {
+      let row = decoder.sized()
+      try save(
+        group.rawBytes, row: row, accumulators: decoder.rest, replacing: saved, nowMilliseconds: 0,
+        output: output)
+    } else if let saved {
+      try remove(group.rawBytes, saved: saved, output: output)
+    }
   }
 
   /// Applies `keep` and updates the top list. Call it after the step's groups have been saved.
@@ -241,7 +290,9 @@ final class GroupStore {
         top.change(group, from: Self.row(in: $0), to: row)
       }
     }
-    output.append(key: group, value: row.isEmpty ? RawBytes(literal: "null") : row)
+    if reportsChanges {
+      output.append(key: group, value: row.isEmpty ? RawBytes(literal: "null") : row)
+    }
     state.rowCount += (row.isEmpty ? 0 : 1) - (saved?.hasRow == true ? 1 : 0)
   }
 
@@ -255,10 +306,14 @@ final class GroupStore {
     value.writeBytes(accumulators)
   }
 
-  /// The result of this method and the next is valid until either is called again.
   private func key(of group: RawBytes, hasRow: Bool) -> RawBytes {
+    key(of: group, in: hasRow ? rowSpace : .hiddenGroups)
+  }
+
+  /// The result of this method and the next is valid until either is called again.
+  private func key(of group: RawBytes, in keyspace: Keyspace) -> RawBytes {
     key.clear()
-    key.writeInteger((hasRow ? rowSpace : .hiddenGroups).byte(in: bank))
+    key.writeInteger(keyspace.byte(in: bank))
     key.writeBytes(group)
     return key.rawBytes
   }

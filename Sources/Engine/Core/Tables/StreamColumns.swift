@@ -1,0 +1,48 @@
+// The columns that a source has declared for a stream.
+import Wire
+
+package struct StreamColumns: Sendable, Equatable {
+  /// More than PostgreSQL and MySQL allow in a table.
+  private static let countMax = 4096
+  private static let formerMax = 256
+
+  /// The JSON Schema of each column, in the order of the source's table.
+  package private(set) var properties: JSONObject
+  /// The columns that were renamed or dropped, the latest last.
+  package private(set) var former: [String] = []
+
+  /// Takes the properties of a JSON Schema, without the fields of change data capture. Returns nil if it has none.
+  package init?(schema: JSONValue?, following earlier: StreamColumns?) {
+    let all = (schema?["properties"]?.asObject ?? [:]).filter { !$0.0.hasPrefix("_ab_cdc_") }
+    guard (1...Self.countMax).contains(all.count) else { return nil }
+    properties = JSONObject(all.map { ($0.0, $0.1) })
+    let names = Set(properties.names)
+    let known = earlier.map { $0.former + $0.properties.names } ?? []
+    former = known.filter { !names.contains($0) }.suffix(Self.formerMax)
+  }
+
+  package var declared: [DeclaredColumn] {
+    properties.map { name, schema in
+      let scale = schema["millrace"]?["scale"]?.asInteger
+      return DeclaredColumn(
+        name: name, scale: scale.flatMap { (0...1000).contains($0) ? Int($0) : nil },
+        ignoresCase: schema["millrace"]?["ignores_case"] == true)
+    }
+  }
+
+  /// Each column's name with the source's name for its type, or else with its JSON type.
+  package var types: [(name: String, type: String?)] {
+    properties.map { name, schema in
+      let types = schema["type"]?.asTexts ?? schema["type"]?.asString.map { [$0] } ?? []
+      return (name, schema["millrace"]?["type"]?.asString ?? types.first { $0 != "null" })
+    }
+  }
+
+  var stored: JSONValue { ["properties": .object(properties), "former": .texts(former)] }
+
+  init?(stored: JSONValue) {
+    guard let properties = stored["properties"]?.asObject, let former = stored["former"]?.asTexts
+    else { return nil }
+    (self.properties, self.former) = (properties, former)
+  }
+}

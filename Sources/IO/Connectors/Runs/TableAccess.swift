@@ -1,0 +1,26 @@
+// The operations on a source's streams that need the catalog or the rows of a table.
+import EngineCore
+import NIOCore
+import RunJournals
+import Wire
+
+/// Every reply runs on the connector's executor.
+package struct TableAccess {
+  package typealias Page = (rows: [OutputRecord], hasMore: Bool)
+  package typealias Reply<Value> = (Result<Value, CheckpointFailure>) -> Void
+
+  /// Reads the rows of a table that follow a key. They include all records that are durable at the time of the call.
+  let readRows: (Stream, _ after: ByteBuffer?, @escaping Reply<Page>) -> Void
+  /// Stores the properties of a JSON Schema as the stream's columns.
+  package let declareColumns: (Stream, JSONValue, @escaping Reply<Void>) -> Void
+  /// Records that the source has sent all rows, if the stream is a table.
+  let complete: (Stream, @escaping Reply<Void>) -> Void
+
+  package init(
+    readRows: @escaping (Stream, ByteBuffer?, @escaping Reply<Page>) -> Void,
+    declareColumns: @escaping (Stream, JSONValue, @escaping Reply<Void>) -> Void,
+    complete: @escaping (Stream, @escaping Reply<Void>) -> Void
+  ) {
+    (self.readRows, self.declareColumns, self.complete) = (readRows, declareColumns, complete)
+  }
+}

@@ -1,0 +1,81 @@
+// Applies what the catalog says about the inputs of a statement: which are tables, and which columns they have.
+import EngineCore
+import Wire
+
+extension Engine {
+  /// Returns the definition to validate. The inputs are not known yet, so every word of the statement may name one.
+  func declaringInputs(of original: ContinuousDefinition) -> ContinuousDefinition {
+    var definition = original
+    let words = definition.sql.split { !$0.isLetter && !$0.isNumber && !"_.-$".contains($0) }
+    let names = Set(words.map(String.init)).subtracting(definition.joins.map(\.table)).ordered()
+    if definition.kind == .view {
+      definition.views = queries(.view, prefix: "", after: nil, limit: .max).map(\.name)
+    }
+    if definition.kind != .query, !definition.usesEventTime {
+      definition.views += names.filter { stream(named: $0)?.table != nil }
+    }
+    for join in definition.joins where join.kind == .latest && !definition.tables.contains(join.table) {
+      if stream(named: join.stream)?.table != nil { definition.tables.append(join.table) }
+    }
+    let streams =
+      names.map { ($0, HistoryName.stream(of: $0)) } + definition.joins.map { ($0.table, $0.stream) }
+    definition.declaredTables = streams.compactMap { table, name in
+      let columns = stream(named: name)?.spec.columns?.declared ?? []
+      let special = columns.filter { $0.scale != nil || $0.ignoresCase }
+      return special.isEmpty ? nil : DeclaredTable(name: table, columns: special)
+    }
+    return definition
+  }
+
+  /// Returns the plan of a definition from `declaringInputs`, with the parts that come from the catalog.
+  func declaringInputs(of validated: ContinuousPlan, _ definition: ContinuousDefinition)
+    -> ContinuousPlan
+  {
+    var plan = validated
+    plan.declaredTables = definition.declaredTables.filter { table in
+      plan.inputs.contains { $0.table == table.name }
+    }
+    plan.publishesCommits =
+      plan.kind == .view && plan.inputs[0].isTable
+      && plan.inputs.compactMap { stream(named: $0.stream) }.contains {
+        $0.table != nil || !connectors(that: .write, $0).filter(\.isSource).isEmpty
+      }
+    return plan
+  }
+}
+
+extension Connector {
+  var isSource: Bool { StreamReference.Access(ofConnectorWith: spec.settings) == .write }
+}
+
+/// A column that a statement uses, and that its source has changed since the state was created.
+package struct ChangedColumn: Sendable, Equatable {
+  package let stream: String
+  package let name: String
+  /// False if the column has more decimal places than the statement rounds to.
+  package let isGone: Bool
+
+  package var message: String {
+    isGone
+      ? "The column \(name) of \(stream) was renamed or dropped, so the statement reads NULL for it."
+      : "The column \(name) of \(stream) now has more decimal places than the statement keeps."
+  }
+
+  /// - Parameter inputs: Those of the current statement.
+  static func all(
+    in inputs: [ContinuousPlan.Input], of query: ContinuousQuery, _ definition: ContinuousDefinition,
+    _ engine: Engine
+  ) -> [ChangedColumn] {
+    zip(inputs, query.currentInputs).flatMap { input, bound -> [ChangedColumn] in
+      guard let columns = engine.stream(of: bound.stream)?.spec.columns else { return [] }
+      let frozen = definition.declaredTables.first { $0.name == input.table }?.columns ?? []
+      let widened = columns.declared.filter { column in
+        let scale = frozen.first { $0.name == column.name }?.scale
+        return scale.map { $0 < column.scale ?? .max } == true
+      }
+      return (columns.former.map { ($0, true) } + widened.map { ($0.name, false) })
+        .filter { input.fields.contains($0.0) }
+        .map { ChangedColumn(stream: input.stream, name: $0.0, isGone: $0.1) }
+    }
+  }
+}

@@ -1,0 +1,100 @@
+// Finds the reasons why the rows of a view or table may differ from the data that feeds them.
+import EngineCore
+import RunJournals
+import Synchronization
+import Wire
+
+/// Thread-safe. The warnings name no other resource, because the reader may not be allowed to see it.
+final class InputWarnings: Sendable {
+  private struct Upstream {
+    var sources: [Connector] = []
+    var beganOnTrimmedInput = false
+  }
+
+  private struct State {
+    /// The `CatalogLedger.version` for which `upstream` holds.
+    var version = -1
+    var upstream: [UInt64: Upstream] = [:]
+    /// Whether each source was stopped, by incarnation. All entries are discarded at `expiry`.
+    var stopped: [UInt64: Bool] = [:]
+    var expiry = Duration.zero
+  }
+
+  /// A read can miss a source's failure for this long, which spares most reads a call to the source's node.
+  private static let lifetime = Duration.seconds(1)
+
+  private let state = Mutex(State())
+
+  /// Calls `reply` within this call or on `executor`.
+  func find(
+    about view: ContinuousQuery, _ queries: Queries, on executor: any Executor,
+    reply: @escaping @Sendable ([String]) -> Void
+  ) {
+    let upstream = upstream(of: view, queries.engine)
+    let subject = "the \(view.kind.rawValue) \"\(view.name)\""
+    let finish: @Sendable (Bool) -> Void = { [isTrimmed = upstream.beganOnTrimmedInput] isStopped in
+      var warnings: [String] = []
+      if isStopped {
+        warnings.append(
+          "A source that feeds \(subject) is paused or has failed, so its rows may be out of date.")
+      }
+      if isTrimmed {
+        warnings.append(
+          "The input of \(subject) had been trimmed when it began, so rows that have not changed "
+            + "since then may be missing.")
+      }
+      reply(warnings)
+    }
+    guard !upstream.sources.isEmpty else { return finish(false) }
+    let now = queries.services.clock.monotonic
+    let known = state.withLock { state in
+      if now >= state.expiry { (state.stopped, state.expiry) = ([:], now + Self.lifetime) }
+      return upstream.sources.map { state.stopped[$0.incarnation] }
+    }
+    let all = JoinAll<Bool>(known.count) { finish($0.contains(true)) }
+    for (index, source) in upstream.sources.enumerated() {
+      if let isStopped = known[index] {
+        all.finish(index, isStopped)
+        continue
+      }
+      queries.progress(of: source, in: [], on: executor) { [self] progress in
+        state.withLock { $0.stopped[source.incarnation] = progress.isStopped }
+        all.finish(index, progress.isStopped)
+      }
+    }
+  }
+
+  private func upstream(of view: ContinuousQuery, _ engine: Engine) -> Upstream {
+    let version = engine.catalog.ledger.version
+    let cached = state.withLock { $0.version == version ? $0.upstream[view.incarnation] : nil }
+    if let cached { return cached }
+    var found = Upstream()
+    let current = engine.query(view.kind, named: view.name) ?? view
+    let feeding = Pipeline(engine: engine).upstream(of: current.currentInputs.map(\.stream))
+    for query in feeding + [current] {
+      for input in query.currentInputs {
+        guard let stream = engine.stream(of: input.stream) else { continue }
+        if query.beganOnTrimmed(input, stream) { found.beganOnTrimmedInput = true }
+        for source in engine.connectors(that: .write, stream)
+        where source.isSource && !found.sources.contains(where: { $0.name == source.name }) {
+          found.sources.append(source)
+        }
+      }
+    }
+    state.withLock { state in
+      if state.version != version { (state.version, state.upstream) = (version, [:]) }
+      state.upstream[view.incarnation] = found
+    }
+    return found
+  }
+}
+
+extension ContinuousQuery {
+  /// Whether `input` is read as a table whose first records were gone. A chosen `start` accepts that.
+  fileprivate func beganOnTrimmed(_ input: QuerySpec.Input, _ stream: Stream) -> Bool {
+    if kind == .table || input.isTable { return stream.table?.spec.isCompleteTable == false }
+    return stream.view == nil && spec.settings["start"] == "earliest"
+      && spec.settings["tables"]?.asTexts?.contains(stream.name) == true
+      && input.start.contains { $0 > .zero }
+  }
+}

@@ -1,0 +1,53 @@
+// What records, names and columns mean to a table, which consists of the latest record of each key.
+
+/// A column that a source has declared for a stream.
+package struct DeclaredColumn: Sendable, Equatable {
+  package var name: String
+  /// The number of digits after the point, if the column is a decimal.
+  package var scale: Int?
+  /// Whether the source compares the column's text without case.
+  package var ignoresCase: Bool
+
+  package init(name: String, scale: Int? = nil, ignoresCase: Bool = false) {
+    (self.name, self.scale, self.ignoresCase) = (name, scale, ignoresCase)
+  }
+}
+
+/// The declared columns of one table of a statement.
+package struct DeclaredTable: Sendable, Equatable {
+  /// The name that the statement uses.
+  package var name: String
+  package var columns: [DeclaredColumn]
+
+  package init(name: String, columns: [DeclaredColumn]) {
+    (self.name, self.columns) = (name, columns)
+  }
+}
+
+/// A statement reads all retained records of the table or view `orders` as `orders$history`.
+package enum HistoryName {
+  package static let suffix = "$history"
+
+  /// Returns the stream that a name in a statement refers to.
+  package static func stream(of table: String) -> String {
+    table.hasSuffix(suffix) ? String(table.dropLast(suffix.count)) : table
+  }
+}
+
+extension RecordView {
+  private static let marker = JSONPointer(tokens: ["_ab_cdc_deleted_at"])
+
+  /// Whether a table can take the record. It rejects records without a key, and those that are not JSON.
+  package var fitsTable: Bool { key != nil && contentType == nil }
+
+  /// Whether the record is `null` and has a key, which deletes that key from a table.
+  package var isTombstone: Bool { fitsTable && value.first == UInt8(ascii: "n") }
+
+  /// Whether the delete marker of change data capture is set, or nil if the record does not have that field.
+  package var deleteMarker: Bool? {
+    guard contentType == nil else { return nil }
+    return JSONScanner.locate(Self.marker, in: value).map {
+      value[$0.lowerBound] != UInt8(ascii: "n")
+    }
+  }
+}

@@ -1,0 +1,145 @@
+"""Tables and their views follow the commits, snapshots and columns of a source."""
+
+import pathlib
+import random
+
+import pytest
+
+from support import log_source, scripted_source
+from support.log_source import Log, change, columns, mark
+from support.monitoring import kinds, problems
+from support.polling import until
+from support.query_api import Replica, create, rows, wait_for
+from support.server import drawn_seed
+
+TOTAL = ("SELECT total(c.cents + s.cents) AS cents, count(*) AS n "
+         "FROM checking c JOIN savings s ON s.id = c.id")
+
+
+@pytest.fixture
+def server(fresh, tmp_path):
+    flags = scripted_source.register(tmp_path / "types")
+    log_source.register(tmp_path / "types")
+    return fresh(*flags).start()
+
+
+def capture(server, directory, *tables, **fields):
+    log = Log(directory, *tables)
+    for table in tables:
+        server.create(table, fields)
+    assert server.request("PUT", "/v1/connectors/in", log.settings).status == 201
+    return log
+
+
+def wait_for_ids(server, view, ids):
+    until(lambda: sorted(row["id"] for row in rows(server, view).values()), accept=lambda found: found == ids)
+
+
+@pytest.mark.parametrize("is_table", [True, False])
+def test_a_snapshot_removes_the_rows_that_it_lacks_and_appears_at_once(server, tmp_path, is_table):
+    log = capture(server, tmp_path, "t", table=is_table, shards=2)
+    log.snapshot("t", [{"id": n} for n in range(4)])
+    create(server, "views", "ids", "SELECT id FROM t", tables=["t"])
+    wait_for_ids(server, "ids", [0, 1, 2, 3])
+    if is_table:
+        assert server.request("POST", "/v1/streams/t:trim", {"before": "tail"}).status == 200
+
+    log.commit(mark("t", "STARTED"))
+    log.commit(change("t", {"id": 1}), change("t", {"id": 7}))
+    wait_for(server, "/v1/views/ids", lambda view: view["records_in"] == "6")
+    server.kill()
+    log.commit(change("t", {"id": 8}))
+    wait_for(server.start(), "/v1/views/ids", lambda view: view["records_in"] == "7")
+    assert len(server.get("/v1/views/ids/rows").json["items"]) == 4
+
+    log.commit(mark("t", "COMPLETE"))
+    log.commit(change("t", {"id": 2}))
+    wait_for_ids(server, "ids", [1, 2, 7, 8])
+    log.snapshot("t", [])
+    wait_for_ids(server, "ids", [])
+    assert not kinds(problems(server))
+
+
+def test_a_record_before_the_state_of_a_snapshots_start_fails_the_run(server, tmp_path):
+    log = capture(server, tmp_path, "t", table=True)
+    log.commit(mark("t", "STARTED"), change("t", {"id": 1}), mark("t", "COMPLETE"))
+    source = wait_for(server, "/v1/connectors/in", lambda source: source["last_error"])
+    assert "no state" in source["last_error"]["message"] and server.read_all("t") == []
+
+
+def test_readers_learn_of_a_failed_source_and_operators_of_a_dropped_column(server, tmp_path):
+    log = capture(server, tmp_path, "t", table=True)
+    log.commit(columns("t", id={"type": "integer"}, total={"type": ["null", "number"]}), change("t", {"id": 1}))
+    status = wait_for(server, "/v1/streams/t/table", lambda table: table["rows"] == "1")
+    assert status["columns"] == [{"name": "id", "type": "integer"}, {"name": "total", "type": "number"}]
+    create(server, "views", "ids", "SELECT id FROM t")
+    create(server, "views", "sum", "SELECT sum(total) AS sum FROM t")
+    create(server, "views", "chained", "SELECT count(*) AS n FROM ids")
+    replica = Replica(server, "/v1/views/chained/rows?live=sse")
+    replica.follow_until({"[]": {"n": 1}})
+
+    switch = pathlib.Path(f"{log.path}.fail")
+    switch.touch()
+    log.write("FAIL")
+    until(replica.step, accept=lambda event: event[0] == "status" and "source" in event[1]["warnings"][0])
+    until(lambda: server.get("/v1/views/t/rows/1").headers.get("millrace-warnings"))
+    until(lambda: server.request("POST", "/v1/sql", {"sql": "SELECT * FROM ids"}).json["warnings"])
+    replica.close()
+    switch.unlink()
+
+    log.commit(columns("t", id={"type": "integer"}, amount={"type": "number"}))
+    until(lambda: kinds(problems(server)), accept=lambda found: found == {("query_column_changed", "sum")})
+    assert "total" in server.get("/v1/views/sum").json["warnings"][0]
+    until(lambda: "warnings" not in server.get("/v1/views/ids/rows").json)
+
+
+def test_a_snapshot_completes_a_table_that_began_with_trimmed_records(server, tmp_path):
+    log = capture(server, tmp_path, "t")
+    log.commit(change("t", {"id": 1}))
+    until(lambda: server.read_all("t"))
+    assert server.request("POST", "/v1/streams/t:trim", {"before": "tail"}).status == 200
+    assert server.request("PATCH", "/v1/streams/t", {"table": True}).status == 200
+    until(lambda: ("table_incomplete", "t") in kinds(problems(server)), interval=0.2)
+    log.snapshot("t", [{"id": 1}])
+    wait_for(server, "/v1/streams/t/table", lambda table: table["complete"] and not table["warnings"])
+    wait_for_ids(server, "t", [1])
+
+
+def test_a_view_of_transfers_never_shows_another_total(server, tmp_path):
+    rng, accounts = random.Random(drawn_seed()), 300
+    log = capture(server, tmp_path, "checking", "savings", table=True, shards=3)
+    balances = {table: [100] * accounts for table in ("checking", "savings")}
+    # A large value makes some commits exceed a step.
+    padding = [""] * 20 + ["x" * 30_000]
+
+    def row(table, number, text=""):
+        return {"id": number, "cents": balances[table][number], "text": text}
+
+    log.commit(*(mark(table, "STARTED") for table in balances))
+    log.commit(*(change(table, row(table, n)) for table in balances for n in range(accounts)),
+               *(mark(table, "COMPLETE") for table in balances))
+    wait_for(server, "/v1/streams/savings/table", lambda table: table["rows"] == str(accounts))
+    views = []
+    for turn in range(120):
+        changes, text = [], rng.choice(padding)
+        for _ in range(rng.choice([1, 1, 100])):
+            cents = rng.randrange(50)
+            for table, sign in rng.sample([("checking", -1), ("savings", 1)], 2):
+                number = rng.randrange(accounts)
+                balances[table][number] += sign * cents
+                changes.append(change(table, row(table, number, text)))
+        log.commit(*changes)
+        if turn % 30 == 0:
+            views.append(create(server, "views", f"total-{turn}", TOTAL)["name"])
+            create(server, "views", f"savings-{turn}", "SELECT total(cents) AS cents FROM savings")
+        if rng.random() < 0.03:
+            server.kill()
+            server.start()
+        elif rng.random() < 0.2:
+            assert rows(server, views[-1]) == {"[]": {"cents": 200 * accounts, "n": accounts}}
+    log.commit(change("savings", {"id": "last", "cents": 0}))
+    until(lambda: server.get("/v1/views/savings/rows/last").status == 200)
+    for view in views:
+        assert rows(server, view.replace("total", "savings")) == {"[]": {"cents": sum(balances["savings"])}}
+        rows(server, view)
+        assert [record["value"] for record in server.read_all(view)] == [{"cents": 200 * accounts, "n": accounts}]
