@@ -1,8 +1,10 @@
-// Reads lists of strings from the JSON settings of connectors and inboxes.
+// Converts between lists of strings and JSON arrays.
 
 import Wire
 
 extension JSONValue {
+  package static func texts(_ texts: [String]) -> JSONValue { .array(texts.map { .string($0) }) }
+
   /// The value as an array of strings, or nil if it is not one.
   public var asTexts: [String]? {
     guard let elements = asArray else { return nil }

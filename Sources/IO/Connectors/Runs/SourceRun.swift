@@ -92,10 +92,9 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
       if process == nil { end(failure) } else { process?.stop() }
     }
     watchSilence()
-    let process = ConnectorProcess.start(
+    process = ConnectorProcess.start(
       plan, services.processes, client: self, on: services.eventLoop)
-    if !hasEnded { self.process = process }
-    advanceRefreshes(of: process)
+    if let process { advanceRefreshes(of: process) }
   }
 
   /// Whether the run has left a commit in only some of its targets.

@@ -208,7 +208,6 @@ extension SinkPlan {
 }
 
 extension JSONValue {
-  static func texts(_ texts: [String]) -> JSONValue { .array(texts.map { .string($0) }) }
   /// Encodes field paths like an Airbyte primary key: `[["user","id"]]`.
   public static func paths(_ paths: [[String]]) -> JSONValue { .array(paths.map(texts)) }
 

@@ -20,7 +20,7 @@ struct SourceStart {
       var route = SourceRoute(name: name, stream: stream, key: key)
       route.isMirrored = wanted.isMirrored
       route.isOnlyWriter = engine.writerCount(of: stream) == 1 && routeCounts[stream.name] == 1
-      try check(route)
+      try Self.check(route, in: catalog)
       if marksSnapshots, catalog.changeStreams.contains(name), route.isOnlyWriter, !key.isEmpty {
         route.snapshotEnd = .mark
         catalog.extend(index, with: ["snapshots": true])
@@ -32,7 +32,9 @@ struct SourceStart {
     matcher = StreamMatcher(requested: routes.map(\.name), offered: offer.names)
   }
 
-  private func check(_ route: SourceRoute) throws(CatalogMismatch) {
+  private static func check(_ route: SourceRoute, in catalog: ConfiguredCatalog)
+    throws(CatalogMismatch)
+  {
     let (name, stream) = (route.name, route.stream)
     guard !route.key.isEmpty || stream.table == nil else {
       throw CatalogMismatch(
