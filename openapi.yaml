@@ -5505,6 +5505,9 @@ components:
         complete:
           description: False if records had been trimmed or lost when the table began, until its source has sent a snapshot.
           type: boolean
+        loading:
+          description: Whether a source has yet to begin, or is in the middle of a snapshot of this table.
+          type: boolean
         rows: &optionalCount
           anyOf: [{ $ref: "#/components/schemas/UInt64" }, { type: "null" }]
         state_bytes: *optionalCount

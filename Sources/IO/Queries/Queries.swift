@@ -128,7 +128,8 @@ package final class Queries: Sendable {
     let tails = query.spec.inputs.map { engine.stream(of: $0.stream)?.shards.map(\.tail) ?? [] }
     status.lag = status.position?.lag(behind: tails)
     if query.currentInputs.contains(where: { engine.stream(of: $0.stream)?.spec.columns != nil }),
-      let settings = StoredSettings(of: query) {
+      let settings = StoredSettings(of: query)
+    {
       status.changedColumns = ChangedColumn.all(
         in: status.inputs, of: query, settings.current.definition, engine)
     }
@@ -326,7 +327,8 @@ package final class Queries: Sendable {
         }
         let source = StepSource(
           settings.adopting(plan).definition, plan, streams: streams,
-          at: InputPosition(starts: starts), endsAtTails: endsAtTails, services: services, on: executor
+          at: InputPosition(starts: starts), endsAtTails: endsAtTails, services: services,
+          on: executor
         ) { [placement] in placement.rows(of: $0, $1, isFresh: $2, on: executor, reply: $3) }
         reply(.success(source))
       } catch {

@@ -291,6 +291,7 @@ package final class QueryRunner {
     case .failed: .stopped("The view has failed. \(reason)")
     case .paused: .stopped("The view is paused.")
     case .backoff where isShortOfSpace: .unavailable("The view is waiting for space. \(reason)")
+    case .backoff where setback?.isTemporary == false: .stopped("The table has stopped. \(reason)")
     case .backoff, .starting, .running: nil
     }
   }

@@ -156,13 +156,15 @@ final class RowReads {
       switch result {
       case .failure(let error):
         let isInterrupted = error.kind == .unavailable
-        read.reply(.failure(isInterrupted ? .interrupted(error.message) : .unavailable(error.message)))
+        read.reply(
+          .failure(isInterrupted ? .interrupted(error.message) : .unavailable(error.message)))
       case .success(let page) where page.version.step != commit?.step ?? page.version.step:
         read.reply(.failure(.unavailable("The table's latest rows could not be loaded.")))
       case .success(let page):
         let offsets = commit?.offsets ?? [page.version.changes]
         read.reply(
-          .success(ViewRows(rows: page.rows, hasMore: page.hasMore, offsets: offsets, state: state)))
+          .success(ViewRows(rows: page.rows, hasMore: page.hasMore, offsets: offsets, state: state))
+        )
       }
     }
   }

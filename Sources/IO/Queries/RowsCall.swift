@@ -55,7 +55,8 @@ struct RowsCall {
       buffer.writeInteger(tag.rawValue)
       buffer.writeString(failure.message)
     case .success(let page):
-      let tag: ResultTag = page.offsets.count > 1 ? .rowsOfShards : acceptsState ? .rowsWithState : .rows
+      let tag: ResultTag =
+        page.offsets.count > 1 ? .rowsOfShards : acceptsState ? .rowsWithState : .rows
       buffer.writeInteger(tag.rawValue)
       if acceptsState { buffer.write(optional: ByteBuffer(string: page.state.rawValue)) }
       if tag == .rowsOfShards { buffer.writeInteger(UInt16(page.offsets.count)) }
@@ -84,11 +85,14 @@ struct RowsCall {
         QueryStatus.State(rawValue: String(buffer: $0))
       }
       let count = tag == .rowsOfShards ? Int(buffer.readInteger(as: UInt16.self) ?? 0) : 1
-      let offsets = (0..<count).compactMap { _ in buffer.readInteger(as: UInt64.self).map(Offset.init) }
+      let offsets = (0..<count).compactMap { _ in
+        buffer.readInteger(as: UInt64.self).map(Offset.init)
+      }
       guard count > 0, offsets.count == count, let hasMore: UInt8 = buffer.readInteger() else {
         return .failure(unreadable)
       }
-      var page = ViewRows(rows: [], hasMore: hasMore == 1, offsets: offsets, state: state ?? .running)
+      var page = ViewRows(
+        rows: [], hasMore: hasMore == 1, offsets: offsets, state: state ?? .running)
       while buffer.readableBytes > 0 {
         guard let key = buffer.readOptional(), case let value?? = buffer.readOptional() else {
           return .failure(unreadable)

@@ -101,7 +101,8 @@ extension QuerySettings {
     if hasTopList { storage["top_list"] = true }
     if definition.publishesCommits { storage["commits"] = true }
     if !definition.declaredTables.isEmpty {
-      storage["columns"] = .object(JSONObject(definition.declaredTables.map { ($0.name, $0.stored) }))
+      storage["columns"] = .object(
+        JSONObject(definition.declaredTables.map { ($0.name, $0.stored) }))
     }
     if !storage.isEmpty || !definition.tables.isEmpty || definition.windowFilter != nil
       || members["window"]?["zone"] != nil || definition.joins.contains(where: \.isImmediate)

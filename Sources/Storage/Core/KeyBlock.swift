@@ -39,6 +39,7 @@ package struct KeyBlock: Sendable {
 
   package var count: Int { positions.count }
 
+  @inline(__always)
   mutating func append(_ key: UnsafeRawBufferPointer, _ use: KeyUse) {
     positions.append(UInt16(bytes.count))
     newest = max(newest, use.timestamp)
@@ -123,10 +124,18 @@ package struct KeyBlock: Sendable {
         high: UInt64(littleEndian: bytes.loadUnaligned(fromByteOffset: keyEnd, as: UInt64.self)),
         low: UInt64(littleEndian: bytes.loadUnaligned(fromByteOffset: keyEnd + 8, as: UInt64.self)))
       position = keyEnd + 16
-      let first = start.rawValue + UInt64(try number())
-      let offsets = Offset(first)..<Offset(first + UInt64(try number()))
+      let first = start.rawValue + UInt64(try shortNumber())
+      let offsets = Offset(first)..<Offset(first + UInt64(try shortNumber()))
       let time = Timestamp(milliseconds: baseTime.milliseconds &+ (try time().milliseconds))
       return (key, KeyUse(digest: digest, offsets: offsets, timestamp: min(time, newest)))
+    }
+
+    /// Like `number`, but makes no call for the usual single byte.
+    @inline(__always)
+    private mutating func shortNumber() throws(FormatFault) -> Int {
+      guard position < bytes.count, bytes[position] < 0x80 else { return try number() }
+      position += 1
+      return Int(bytes[position - 1])
     }
   }
 }

@@ -11,9 +11,7 @@ from support.monitoring import kinds, problems
 from support.polling import until
 from support.query_api import Replica, create, rows, wait_for
 from support.server import drawn_seed
-
-TOTAL = ("SELECT total(c.cents + s.cents) AS cents, count(*) AS n "
-         "FROM checking c JOIN savings s ON s.id = c.id")
+from support.transfers import run_transfers
 
 
 @pytest.fixture
@@ -52,6 +50,7 @@ def test_a_snapshot_removes_the_rows_that_it_lacks_and_appears_at_once(server, t
     wait_for(server.start(), "/v1/views/ids", lambda view: view["records_in"] == "7")
     assert len(server.get("/v1/views/ids/rows").json["items"]) == 4
 
+    assert not is_table or server.get("/v1/streams/t/table").json["loading"] is True
     log.commit(mark("t", "COMPLETE"))
     log.commit(change("t", {"id": 2}))
     wait_for_ids(server, "ids", [1, 2, 7, 8])
@@ -101,45 +100,11 @@ def test_a_snapshot_completes_a_table_that_began_with_trimmed_records(server, tm
     assert server.request("PATCH", "/v1/streams/t", {"table": True}).status == 200
     until(lambda: ("table_incomplete", "t") in kinds(problems(server)), interval=0.2)
     log.snapshot("t", [{"id": 1}])
-    wait_for(server, "/v1/streams/t/table", lambda table: table["complete"] and not table["warnings"])
+    wait_for(server, "/v1/streams/t/table", lambda table: table["complete"] and not table["loading"])
+    assert server.get("/v1/streams/t/table").json["warnings"] == []
     wait_for_ids(server, "t", [1])
 
 
 def test_a_view_of_transfers_never_shows_another_total(server, tmp_path):
-    rng, accounts = random.Random(drawn_seed()), 300
     log = capture(server, tmp_path, "checking", "savings", table=True, shards=3)
-    balances = {table: [100] * accounts for table in ("checking", "savings")}
-    # A large value makes some commits exceed a step.
-    padding = [""] * 20 + ["x" * 30_000]
-
-    def row(table, number, text=""):
-        return {"id": number, "cents": balances[table][number], "text": text}
-
-    log.commit(*(mark(table, "STARTED") for table in balances))
-    log.commit(*(change(table, row(table, n)) for table in balances for n in range(accounts)),
-               *(mark(table, "COMPLETE") for table in balances))
-    wait_for(server, "/v1/streams/savings/table", lambda table: table["rows"] == str(accounts))
-    views = []
-    for turn in range(120):
-        changes, text = [], rng.choice(padding)
-        for _ in range(rng.choice([1, 1, 100])):
-            cents = rng.randrange(50)
-            for table, sign in rng.sample([("checking", -1), ("savings", 1)], 2):
-                number = rng.randrange(accounts)
-                balances[table][number] += sign * cents
-                changes.append(change(table, row(table, number, text)))
-        log.commit(*changes)
-        if turn % 30 == 0:
-            views.append(create(server, "views", f"total-{turn}", TOTAL)["name"])
-            create(server, "views", f"savings-{turn}", "SELECT total(cents) AS cents FROM savings")
-        if rng.random() < 0.03:
-            server.kill()
-            server.start()
-        elif rng.random() < 0.2:
-            assert rows(server, views[-1]) == {"[]": {"cents": 200 * accounts, "n": accounts}}
-    log.commit(change("savings", {"id": "last", "cents": 0}))
-    until(lambda: server.get("/v1/views/savings/rows/last").status == 200)
-    for view in views:
-        assert rows(server, view.replace("total", "savings")) == {"[]": {"cents": sum(balances["savings"])}}
-        rows(server, view)
-        assert [record["value"] for record in server.read_all(view)] == [{"cents": 200 * accounts, "n": accounts}]
+    run_transfers(server, log, random.Random(drawn_seed()), crash=lambda: (server.kill(), server.start()))

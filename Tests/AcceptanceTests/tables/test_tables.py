@@ -44,6 +44,7 @@ def test_every_reader_gets_the_rows_whose_records_were_trimmed(server, name):
     result = sql(server, f'SELECT count(*), sum(v) FROM "{name}"')
     assert (result["rows"], result["warnings"]) == ([[4, 32]], [])
     assert sql(server, f'SELECT v FROM "{name}" WHERE _key = \'3\'')["rows"] == [[3]]
+    assert "$history" in sql(server, f'SELECT max(_time) FROM "{name}"')["warnings"][0]
     assert server.get(f"/v1/views/{name}/rows/2").json == {"id": 2, "v": 20}
     assert server.get(f"/v1/views/{name}/rows?format=csv").body.split() == b"id,v 2,20 3,3 4,4 5,5".split()
     create(server, "views", f"{name}.sum", f'SELECT sum(v) AS v FROM "{name}"')
@@ -117,7 +118,8 @@ def test_retention_waits_for_a_table_that_cannot_store_its_rows(fresh):
         change(server, "t", [(n, {"text": "x" * 1000}) for n in range(start, start + 500)])
     assert server.request("PATCH", "/v1/streams/t", {"retention": {"age": "1s"}}).status == 200
     until(lambda: ("query_retrying", "t") in kinds(problems(server)), interval=0.2)
-    assert server.request("POST", "/v1/streams/t:trim", {"before": "tail"}, timeout=60).status == 503
+    assert server.request("POST", "/v1/streams/t:trim", {"before": "tail"}).status == 503
+    assert "is behind" in sql(server, "SELECT count(*) FROM t")["warnings"][0]
     assert server.stop() == 0
     server.arguments = ()
     assert len(rows(server.start(), "t")) == 3000
@@ -131,9 +133,10 @@ def test_the_rows_equal_a_model_despite_trims_kills_and_a_restore(fresh, tmp_pat
     assert "tables" in server.get("/v1/cluster").json["features"]
     replica, views = Replica(server, "/v1/views/t/rows?live=sse"), []
     replica.step()
-    for turn in range(16):
-        pairs = [(str(rng.randrange(6000)), rng.choice([None, {MARKER: 1}, *[{"v": rng.randrange(9)}] * 8]))
-                 for _ in range(rng.choice([1, 20, 3000]))]
+    # The first turn writes more rows than one page of a live snapshot has.
+    for turn in range(12):
+        pairs = [(str(rng.randrange(20_000)), rng.choice([None, {MARKER: 1}, *[{"v": rng.randrange(9)}] * 8]))
+                 for _ in range(rng.choice([1, 20, 300]) if turn else 9000)]
         change(server, "t", pairs)
         model = {key: value for key, value in {**model, **dict(pairs)}.items() if value and "v" in value}
         action = rng.choice(["trim", "kill", "view", "reader", "nothing"])
@@ -161,5 +164,5 @@ def test_the_rows_equal_a_model_despite_trims_kills_and_a_restore(fresh, tmp_pat
     take_backup(server, tmp_path / "backup.tar")
     restored = fresh()
     assert tool("restore", tmp_path / "backup.tar", "--data", data(restored)).returncode == 0
-    assert tool("verify", "--data", data(restored)).returncode == 0
+    assert tool("verify", data(restored)).returncode == 0
     assert rows(restored.start(), "t") == model

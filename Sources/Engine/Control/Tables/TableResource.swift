@@ -41,7 +41,8 @@ extension ResourceChange {
     let limit = catalog.limits.tablesMax
     guard catalog.ledger.names(of: .table, prefix: "", after: nil, limit: limit).count >= limit
     else { return nil }
-    return .limit("The limit of \(limit) tables has been reached. Delete one, or raise --tables-max.")
+    return .limit(
+      "The limit of \(limit) tables has been reached. Delete one, or raise --tables-max.")
   }
 }
 

@@ -33,12 +33,24 @@ struct KeyIndex: Sendable {
     init(keeping old: [Slot], _ live: Range<Int>) {
       let count = old.count { $0.number(in: live) != nil }
       slots = Array(repeating: .empty, count: count * 9 / 5 + 3)
-      for slot in old where slot.number(in: live) != nil { insert(slot, live) }
+      used = count
+      // A new page has no expired slots to reuse, and the buffer avoids a uniqueness check for each key.
+      slots.withUnsafeMutableBufferPointer { slots in
+        for slot in old where slot.number(in: live) != nil {
+          var position = Self.start(slot.hash, of: slots.count)
+          while !slots[position].isEmpty {
+            position = position + 1 == slots.count ? 0 : position + 1
+          }
+          slots[position] = slot
+        }
+      }
     }
+
+    static func start(_ hash: UInt32, of count: Int) -> Int { (Int(hash) * count) >> 32 }
 
     var isFull: Bool { (used + 1) * 5 > slots.count * 4 }
 
-    func start(_ hash: UInt32) -> Int { (Int(hash) * slots.count) >> 32 }
+    func start(_ hash: UInt32) -> Int { Self.start(hash, of: slots.count) }
     func next(_ position: Int) -> Int { position + 1 == slots.count ? 0 : position + 1 }
 
     mutating func insert(_ slot: Slot, _ live: Range<Int>) {

@@ -14,11 +14,15 @@ struct KeyTable: Sendable {
     index = KeyIndex(of: log)
   }
 
+  /// Derived from the random seed that `Hasher` has in each process.
+  private static let hashSecret = (
+    UInt64(truncatingIfNeeded: "first half of the key table's secret".hashValue),
+    UInt64(truncatingIfNeeded: "second half of the key table's secret".hashValue)
+  )
+
   /// Seeded per process, so that clients cannot choose keys that collide.
   static func hash(_ key: UnsafeRawBufferPointer) -> Int {
-    var hasher = Hasher()
-    hasher.combine(bytes: key)
-    return hasher.finalize()
+    Int(truncatingIfNeeded: SipHash.hash(key, secret: hashSecret))
   }
 
   private func hash(ofEntry number: Int) -> Int {

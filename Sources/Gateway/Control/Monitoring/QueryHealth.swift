@@ -248,7 +248,8 @@ private struct QueryProblemBuilder {
     // Without a dead-letter stream the records are lost, so only a dismissal or later records end the report.
     let isLoss = query.spec.deadLetter == nil && query.kind != .table
     guard let last = recent.lastRejectionAt,
-      isLoss ? status.counts.rejected > query.spec.dismissedRejections : now - last < Self.reportingTime,
+      isLoss
+        ? status.counts.rejected > query.spec.dismissedRejections : now - last < Self.reportingTime,
       recent.rejected >= max(Self.rejectedRecordsMin, recent.records * Self.rejectedShareMin)
     else { return nil }
     let percent = Int((100 * recent.rejected / recent.records).rounded())

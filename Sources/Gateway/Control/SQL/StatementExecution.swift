@@ -143,11 +143,12 @@ final class StatementExecution: SteppedProducer {
         return fail(Problem(.sqlFailed, warning + advice))
       }
       guard running != nil else { return }
+      let recordOnlyWarning = source.recordOnlyWarning(in: parsed.statement.text)
       close()
       writer.finish(
         source.totals,
         warnings: parsed.warnings + source.staleViewWarnings
-          + [source.trimWarning].compactMap { $0 }
+          + [source.trimWarning, recordOnlyWarning].compactMap { $0 }
           + (preview?.warnings ?? fields.warnings),
         elapsed: request.loop.gateway.clock.monotonic - request.arrivalTime)
     }

@@ -1,4 +1,5 @@
 // Gives a SQL statement access to the streams that its client may read.
+import IO
 import Wire
 
 /// How much a statement has read.
@@ -51,6 +52,13 @@ final class StatementSource {
   func columns(of table: String) -> [DeclaredColumn] {
     guard preview == nil, export == nil else { return [] }
     return request.engine.stream(named: HistoryName.stream(of: table))?.spec.columns?.declared ?? []
+  }
+
+  /// A warning if `sql` names a column that none of its inputs has, because they are all tables.
+  func recordOnlyWarning(in sql: String) -> String? {
+    guard snapshots.isEmpty, preview == nil, export == nil else { return nil }
+    return rowTables.keys.sorted().first { request.engine.stream(named: $0)?.table != nil }
+      .flatMap { RecordOnlyColumns.warning(in: sql, table: $0) }
   }
 
   var totals: ScanTotals {

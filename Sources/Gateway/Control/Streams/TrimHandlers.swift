@@ -19,7 +19,9 @@ enum TrimHandlers {
     let results: [Result<JSONObject, Problem>] = await request.wait { reply in
       let all = JoinAll(stream.shards.count, then: reply)
       for shard in stream.shards {
-        trim(shard, of: stream, position, isDryRun: isDryRun, request) { all.finish(shard.index, $0) }
+        trim(shard, of: stream, position, isDryRun: isDryRun, request) {
+          all.finish(shard.index, $0)
+        }
       }
     }
     var done: [JSONValue] = []

@@ -14,12 +14,16 @@ enum TableHandler {
     var document: JSONObject = [
       "table": .bool(stream.table != nil), "columns": .array(columns),
     ]
-    guard let table = stream.table else { return request.respond(document, headers: Request.noCache) }
+    guard let table = stream.table else {
+      return request.respond(document, headers: Request.noCache)
+    }
     let queries = try request.queries()
     let answers = await request.askNodes(.queries([table.incarnation])).answers
     let status = answers.lazy.compactMap { $0.answer[String(table.incarnation)] }.first
     document["state"] = status?["state"] ?? "unknown"
     document["complete"] = .bool(table.spec.isCompleteTable)
+    document["loading"] = .bool(
+      await request.wait { queries.findWhetherLoading(stream, on: request.executor, reply: $0) })
     document["rows"] = .some(status?["state_rows"] ?? .null)
     for name in ["state_bytes", "lag", "records_rejected", "last_error", "node"] {
       document[name] = .some(status?[name] ?? .null)

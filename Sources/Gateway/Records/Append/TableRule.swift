@@ -12,7 +12,8 @@ extension Stream {
         shard: target.id, baseOffset: .zero, epoch: Epoch(0), timestamp: Timestamp(milliseconds: 0))
       FrameChunk([frame]).forEachRecord(from: .zero) { record in
         guard let key = record.key else {
-          fault = "needs a key. Send it in the header Record-Key, or name its field with key_pointer"
+          fault =
+            "needs a key. Send it in the header Record-Key, or name its field with key_pointer"
           return false
         }
         if record.contentType != nil {

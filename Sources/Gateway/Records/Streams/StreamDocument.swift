@@ -47,7 +47,9 @@ package enum StreamDocument {
     guard let body else { return fields }
     let object = try JSONFields(
       body,
-      known: ["shards", "retention", "labels", "limits"] + LifecycleDocument.names + ["tier", "table"])
+      known: ["shards", "retention", "labels", "limits"] + LifecycleDocument.names + [
+        "tier", "table",
+      ])
     fields.lifecycle = try LifecycleDocument.fields(in: object, now: now)
     if let shards = try object.integer("shards", in: 1...shardsMax) {
       fields.shardCount = .set(shards)
@@ -62,7 +64,9 @@ package enum StreamDocument {
     fields.limits = try LimitsDocument.changes(in: object, LimitKind.ofStreams)
     fields.tierLocal = try tierLocal(in: object)
     if let value = object["table"] {
-      guard let isTable = value.asBool else { throw JSONFields.wrongType("/table", "true or false") }
+      guard let isTable = value.asBool else {
+        throw JSONFields.wrongType("/table", "true or false")
+      }
       fields.isTable = .set(isTable)
     }
     return fields

@@ -157,7 +157,8 @@ package enum RowHandlers {
     guard reader.stream.shards.count <= LiveRows.shardsMax else {
       throw Query.invalid(
         "live",
-        "A table with more than \(LiveRows.shardsMax) shards cannot be followed. Follow a view of it.")
+        "A table with more than \(LiveRows.shardsMax) shards cannot be followed. Follow a view of it."
+      )
     }
     let rows = LiveRows(request, reader, format: format, keys: keys)
     do throws(Problem) {

@@ -82,7 +82,9 @@ extension Problem {
 
 extension ContinuousQuery.Kind {
   /// The plural in API paths and commands.
-  package var collection: String { self == .view ? "views" : self == .query ? "queries" : "streams" }
+  package var collection: String {
+    self == .view ? "views" : self == .query ? "queries" : "streams"
+  }
   package var notFound: ErrorCode { self == .view ? .viewNotFound : .queryNotFound }
 }
 
@@ -95,7 +97,7 @@ extension Request {
       ? "the \(other.rawValue) with this name is at /v1/\(other.collection)/\(name)"
       : kind == .view && may(.readStreams, name) && engine.stream(named: name) != nil
         ? "the stream with this name has rows at /v1/views/\(name)/rows if it is declared as a table"
-      : "create it with PUT /v1/\(kind.collection)/\(name)"
+        : "create it with PUT /v1/\(kind.collection)/\(name)"
     return Problem(
       kind.notFound, "The \(kind.rawValue) \"\(name)\" does not exist; \(advice).",
       facts: [(kind.rawValue, .text(name))])

@@ -73,13 +73,15 @@ extension SourceNotes {
 
   /// Begins a refresh that ends with the run. The stream's tails must be current.
   package mutating func beginRefresh(of stream: Stream) {
-    mirrors[stream.incarnation] = Mirror(start: start(of: stream), refresh: stream.shards.map(\.tail))
+    mirrors[stream.incarnation] = Mirror(
+      start: start(of: stream), refresh: stream.shards.map(\.tail))
   }
 
   /// Applies the mark of a snapshot's start or end.
   mutating func mark(_ stream: Stream, isEnd: Bool) {
     guard isEnd else {
-      return mirrors[stream.incarnation] = Mirror(start: start(of: stream), refresh: [], isMarked: true)
+      return mirrors[stream.incarnation] = Mirror(
+        start: start(of: stream), refresh: [], isMarked: true)
     }
     if isRefreshing(stream) { mirrors[stream.incarnation]?.isEnding = true }
   }

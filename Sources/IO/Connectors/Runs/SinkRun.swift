@@ -247,7 +247,8 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     for warning in filterObservations.warnings where loggedFilterWarnings.insert(warning).inserted {
       client.run(logs: .warn, "Check the filter. \(warning)")
     }
-    if mode != .append, reader.stream.view == nil, mode != .overwrite || reader.stream.table == nil {
+    if mode != .append, reader.stream.view == nil, mode != .overwrite || reader.stream.table == nil
+    {
       detectChanges(in: batch)
     }
     let (written, firstMisfit) = batch.output.isEmpty ? (0, nil) : send(batch)

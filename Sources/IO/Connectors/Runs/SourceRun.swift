@@ -104,7 +104,9 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
   package func findEnds(of streams: [Stream], reply: @escaping ([UInt64: [Offset]]) -> Void) {
     writer.whenNotCopying { [self] in
       var ends: [UInt64: [Offset]] = [:]
-      guard !writer.isCopying, writer.lastDurableCommit >= firstWholeCommit else { return reply(ends) }
+      guard !writer.isCopying, writer.lastDurableCommit >= firstWholeCommit else {
+        return reply(ends)
+      }
       for stream in streams where !refreshes.loading.contains(stream.incarnation) {
         ends[stream.incarnation] = stream.shards.map(writer.end)
       }
@@ -262,7 +264,9 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
   }
 
   /// Keeps the program's later output until `work` has replied, which it must not do within the call.
-  private func hold(_ process: ConnectorProcess, during work: (@escaping SourceRefreshes.Reply) -> Void) {
+  private func hold(
+    _ process: ConnectorProcess, during work: (@escaping SourceRefreshes.Reply) -> Void
+  ) {
     isHolding = true
     work { [self] failure in
       guard !hasEnded else { return }

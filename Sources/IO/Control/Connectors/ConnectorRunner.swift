@@ -340,7 +340,9 @@ final class ConnectorRunner {
     let tables = TableAccess(
       engine: services.engine, queries: services.views.queries, on: runExecutor.executor)
     // The next run repeats a declaration that has failed.
-    for (stream, schema) in start.discoveredColumns { tables.declareColumns(stream, schema) { _ in } }
+    for (stream, schema) in start.discoveredColumns {
+      tables.declareColumns(stream, schema) { _ in }
+    }
     let run = SourceRun(
       opened, start.routes, start.matcher, states, isRepeating: isRepeating == true,
       creator: connector.createdBy, runServices, tables, client: self)

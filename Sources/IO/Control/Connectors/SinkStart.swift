@@ -81,7 +81,8 @@ struct SinkStart {
     position.isChangeStream =
       earlier?.isChangeStream == true && earlier?.stream?.incarnation == stream.incarnation
       || isMirrored || isTable && stream.rows == nil && plan.mode == .overwrite
-    if plan.mode != .overwrite || !position.isChangeStream || readsRows {
+    if plan.mode == .overwrite, stream.table != nil { position.isChangeStream = false }
+    if plan.mode != .overwrite || !position.isChangeStream {
       position.differences.removeAll { $0.cause == .versions }
     }
     let hasColumns = plan.schema["properties"]?.asObject?.isEmpty == false
@@ -180,7 +181,9 @@ struct SinkStart {
         guard let view, let queries else { return reply(nil) }
         let request = RowsRequest(.page(after: after, rowsMax: 10_000, bytesMax: 1 << 20))
         let reply = Confined(reply, to: executor)
-        queries.rows(of: view, request, fresh: false, on: executor) { result in
+        // The rows of a table follow its stream, whose tails are the sink's position.
+        let fresh = view.kind == .table && after == nil
+        queries.rows(of: view, request, fresh: fresh, on: executor) { result in
           // Later changes would not bring an older page up to date.
           guard let page = try? result.get(), page.includes(start.offsets) else {
             return reply.value(nil)

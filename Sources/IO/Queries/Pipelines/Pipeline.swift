@@ -50,7 +50,12 @@ package struct Pipeline {
   /// Warns about incomplete tables, and about aggregates and lookups that take the changes of a table for events.
   func warnings(about inputs: [ContinuousPlan.Input], of query: ContinuousQuery) -> [String] {
     zip(inputs, query.spec.inputs).compactMap { input, bound in
-      guard engine.stream(of: bound.stream)?.view == nil, !bound.isTable, query.kind != .table,
+      if bound.isTable {
+        // A lookup's statement more likely means the column of its source.
+        let sql = input.role == .source ? query.spec.settings["sql"]?.asString : nil
+        return RecordOnlyColumns.warning(in: sql ?? "", table: input.table)
+      }
+      guard engine.stream(of: bound.stream)?.view == nil, query.kind != .table,
         !input.table.hasSuffix(HistoryName.suffix)
       else { return nil }
       guard input.isTable else {

@@ -12,6 +12,18 @@ struct CommitCut: Sendable {
 }
 
 extension Queries {
+  /// Replies on `executor` with whether a source has yet to declare the table's columns or to complete a snapshot.
+  package func findWhetherLoading(
+    _ table: Stream, on executor: any Executor, reply: @escaping @Sendable (Bool) -> Void
+  ) {
+    let hasSource = engine.connectors(that: .write, table).contains(where: \.isSource)
+    findCut(in: [table], from: [table.shards.map(\.tail)], on: executor) { cut in
+      reply(
+        !cut.isComplete
+          || hasSource && table.spec.columns == nil && cut.offsets[0].allSatisfy { $0 == .zero })
+    }
+  }
+
   /// Replies on `executor` with a cut at or after `known`. Streams without a source keep those offsets.
   func findCut(
     in streams: [Stream], from known: [[Offset]], on executor: any Executor,

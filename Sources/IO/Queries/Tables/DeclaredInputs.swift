@@ -14,11 +14,13 @@ extension Engine {
     if definition.kind != .query, !definition.usesEventTime {
       definition.views += names.filter { stream(named: $0)?.table != nil }
     }
-    for join in definition.joins where join.kind == .latest && !definition.tables.contains(join.table) {
+    for join in definition.joins
+    where join.kind == .latest && !definition.tables.contains(join.table) {
       if stream(named: join.stream)?.table != nil { definition.tables.append(join.table) }
     }
     let streams =
-      names.map { ($0, HistoryName.stream(of: $0)) } + definition.joins.map { ($0.table, $0.stream) }
+      names.map { ($0, HistoryName.stream(of: $0)) }
+      + definition.joins.map { ($0.table, $0.stream) }
     definition.declaredTables = streams.compactMap { table, name in
       let columns = stream(named: name)?.spec.columns?.declared ?? []
       let special = columns.filter { $0.scale != nil || $0.ignoresCase }
@@ -63,7 +65,8 @@ package struct ChangedColumn: Sendable, Equatable {
 
   /// - Parameter inputs: Those of the current statement.
   static func all(
-    in inputs: [ContinuousPlan.Input], of query: ContinuousQuery, _ definition: ContinuousDefinition,
+    in inputs: [ContinuousPlan.Input], of query: ContinuousQuery,
+    _ definition: ContinuousDefinition,
     _ engine: Engine
   ) -> [ChangedColumn] {
     zip(inputs, query.currentInputs).flatMap { input, bound -> [ChangedColumn] in
@@ -76,6 +79,20 @@ package struct ChangedColumn: Sendable, Equatable {
       return (columns.former.map { ($0, true) } + widened.map { ($0.name, false) })
         .filter { input.fields.contains($0.0) }
         .map { ChangedColumn(stream: input.stream, name: $0.0, isGone: $0.1) }
+    }
+  }
+}
+
+/// A table stores only the key and the value of a row.
+package enum RecordOnlyColumns {
+  private static let names: Set<Substring> = ["_time", "_offset", "_shard", "_headers"]
+
+  /// Returns nil unless `sql` names a column that only a record has, and could mean the one of `table`.
+  package static func warning(in sql: String, table: String) -> String? {
+    let words = sql.split { !$0.isLetter && !$0.isNumber && $0 != "_" }
+    return words.first(where: names.contains).map {
+      "The rows of the table \(table) do not keep the \($0) of their records. Use a field of the "
+        + "row, or read the records in \(table)\(HistoryName.suffix)."
     }
   }
 }

@@ -27,7 +27,9 @@ struct SourceCall {
     for (incarnation, offsets) in progress?.ends.ordered(by: { $0.key < $1.key }) ?? [] {
       ends[String(incarnation)] = .texts(offsets.map(\.description))
     }
-    let document: JSONValue = ["stopped": .bool(progress?.isStopped == true), "ends": .object(ends)]
+    let document: JSONValue = [
+      "stopped": .bool(progress?.isStopped == true), "ends": .object(ends),
+    ]
     return ByteBuffer(string: document.text())
   }
 
@@ -86,7 +88,9 @@ extension Queries {
 
   /// Replies on any thread.
   func answer(_ call: SourceCall, reply: @escaping @Sendable (SourceProgress?) -> Void) {
-    guard let provider = sourceProgressProvider.withLock({ $0 }) else { return reply(call.anywhere) }
+    guard let provider = sourceProgressProvider.withLock({ $0 }) else {
+      return reply(call.anywhere)
+    }
     guard let connector = engine.connector(named: call.connector) else { return reply(nil) }
     provider(connector, call.streams.compactMap(engine.stream(of:)), reply)
   }
