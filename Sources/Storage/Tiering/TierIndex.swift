@@ -13,6 +13,14 @@ package struct TierIndex: Sendable {
     /// The total sizes of the spans before this one.
     var before = (bytes: 0, stored: 0)
 
+    /// The uncompressed size. It is estimated from the number of records if the span is only a part of its object.
+    var bytes: Int {
+      guard end < object.end else { return object.bytes }
+      let share =
+        Double(end.distance(from: object.base)) / Double(object.end.distance(from: object.base))
+      return Int(Double(object.bytes) * share)
+    }
+
     /// Whether a former store has merged the span's records with later ones, which must be kept too.
     func isPartOfMerge(besides store: String) -> Bool {
       object.store != store && object.generation > 0 && end < object.end
@@ -152,8 +160,9 @@ package struct TierIndex: Sendable {
   }
 
   private mutating func add(_ object: TierObject, upTo end: Offset) {
-    spans.append(Span(object: object, end: end, before: total))
-    total = (total.bytes + object.bytes, total.stored + object.storedBytes)
+    let span = Span(object: object, end: end, before: total)
+    spans.append(span)
+    total = (total.bytes + span.bytes, total.stored + object.storedBytes)
   }
 
   /// Adds an object that was just committed, unless the index has missed an earlier one.
@@ -214,7 +223,7 @@ package struct TierIndex: Sendable {
   {
     var (cut, bytesLeft) = (earliest, sizes(from: earliest).bytes + waitingBytes)
     for span in spans(from: earliest) {
-      bytesLeft -= span.object.bytes
+      bytesLeft -= span.bytes
       let isOld = policy.age.map { span.object.lastTime <= now.earlier(by: $0) } ?? false
       if isOld || bytesLeft >= policy.bytes ?? .max {
         cut = span.end

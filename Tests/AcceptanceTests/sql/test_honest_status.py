@@ -101,6 +101,7 @@ def test_a_query_that_rejects_many_records_is_a_problem_until_they_are_valid_aga
     assert "50%" in find(server, ("query_rejecting", "parse"))["query_rejecting"]["message"]
     assert server.stop() == 0
     server.start()
+    assert server.request("POST", "/v1/problems:dismiss?type=query&name=parse&failed=11").status == 400
     perform(server, find(server, ("query_rejecting", "parse"))["query_rejecting"])
     find(server)
     append(server, "events", [{"text": "{"}])

@@ -1,6 +1,6 @@
 """An Airbyte source that follows a file of messages, as a database source follows its log.
 
-The file's line `COMMIT` becomes a state with the position after it, and `FAIL` fails the run while the file `PATH.fail` exists.
+The line `COMMIT` becomes a state with the position after it. `FAIL` fails the run while the file `PATH.fail` exists.
 """
 
 import json

@@ -97,6 +97,7 @@ def test_a_backup_survives_a_merge_of_its_objects_with_later_ones(fresh: Fresh, 
     upload_singly(old, RECORDS[5:])
     wait_for_objects(bucket, 1)
     wait_for_snapshot(bucket)
+    merged_bytes = int(sender(old)("GET", "/v1/streams/s/tier")["shards"][0]["bytes"])
     old.stop()
     [former] = store_ids(bucket)
 
@@ -105,6 +106,7 @@ def test_a_backup_survives_a_merge_of_its_objects_with_later_ones(fresh: Fresh, 
     own: list[dict[str, object]] = [{"k": "own", "n": n} for n in range(2)]
     upload_singly(new.start(), own)
     assert values(new, "s") == RECORDS[:5] + own
+    until(lambda: int(sender(new)("GET", "/v1/streams/s/tier")["shards"][0]["bytes"]) < merged_bytes / 2)
     until(lambda: lists_unrecovered_uploads(new), interval=0.2)
 
     # The erasure reaches both parts of the merged object, and keeps the other records of each.

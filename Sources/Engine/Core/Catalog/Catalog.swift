@@ -95,15 +95,7 @@ package final class Catalog: Sendable {
     }
     streams = Directory(
       contents.streams, meta: meta, gate: features, isShared: index != nil,
-      make: { document, revision, before in
-        document.stream(
-          revision: revision,
-          shards: before?.shards ?? maker.shards(document.shards, of: document.name),
-          view: document.view?.query(.view, revision: revision, before: before?.view, maker: maker),
-          table: document.table?.query(
-            .table, revision: revision, before: before?.table, maker: maker),
-          before: before, schedule: expiries)
-      },
+      make: { $0.stream(revision: $1, before: $2, maker: maker, schedule: expiries) },
       changed: { [streamWatchers, erasures] before, now in
         ledger.replace(before, with: now)
         index?.replace(before?.shards, with: now?.shards, of: (now ?? before)?.name)

@@ -34,6 +34,17 @@ package struct StoredStream: DirectoryDocument {
     return features
   }
 
+  /// - Parameter before: The stream's previous revision, whose shards and journal are carried over.
+  func stream(revision: Revision, before: Stream?, maker: ShardFactory, schedule: ExpirySchedule)
+    -> Stream
+  {
+    stream(
+      revision: revision, shards: before?.shards ?? maker.shards(shards, of: name),
+      view: view?.query(.view, revision: revision, before: before?.view, maker: maker),
+      table: table?.query(.table, revision: revision, before: before?.table, maker: maker),
+      before: before, schedule: schedule)
+  }
+
   /// - Parameter before: The stream's previous revision, whose quota usage is carried over.
   func stream(
     revision: Revision, shards: [Shard], view: ContinuousQuery?, table: ContinuousQuery? = nil,

@@ -67,6 +67,9 @@ enum MonitoringHandlers {
     } else if let failed, missed == nil, kind == .query || kind == .view {
       let kind: ContinuousQuery.Kind = kind == .query ? .query : .view
       guard let query = engine.query(kind, named: name) else { throw request.missing(kind, name) }
+      let status = await request.askNodes(.queries([query.incarnation])).answers.lazy
+        .compactMap { $0.answer[String(query.incarnation)] }.first
+      try check(failed, "failed", isAtMost: ["records_rejected"], in: status)
       _ = try await request.change(ResourceKind(kind)) {
         engine.dismissRejections(upTo: failed, of: query, on: executor, reply: $0)
       }
@@ -76,6 +79,11 @@ enum MonitoringHandlers {
         throw Query.invalid(
           "type", "Only a subscription takes the parameter missed, and a connector takes no total.")
       }
+      let wanted = engine.subscription(named: name).map { [($0.name, $0.incarnation)] } ?? []
+      let counts = await request.askNodes(.subscriptions(wanted)).answers.lazy
+        .compactMap { $0.answer[0]?[1] }.first
+      try check(missed, "missed", isAtMost: ["missed"], in: counts)
+      try check(failed, "failed", isAtMost: ["dead_letters", "dropped"], in: counts)
       let result: Result<Subscription, CatalogError> = await request.wait {
         engine.dismissLosses(
           ofSubscription: name, missed: missed, failed: failed, on: executor, reply: $0)
@@ -83,7 +91,20 @@ enum MonitoringHandlers {
       error = result.failure
     }
     if let error { throw Problem(error, of: .subscription) }
+    request.loop.gateway.monitor.problems.discardFindings()
     request.respond(204, Headers(), nil)
+  }
+
+  /// Rejects a total above the sum of the named counts, because it would hide a later loss.
+  /// - Parameter status: Nil if the resource's node has not responded.
+  private static func check(
+    _ total: Int?, _ parameter: String, isAtMost names: [String], in status: JSONValue?
+  ) throws(Problem) {
+    guard let total, let status else { return }
+    let current = names.reduce(0) { $0 + (status[$1]?.asString.flatMap { Int($0) } ?? 0) }
+    guard total > current else { return }
+    throw Query.invalid(
+      parameter, "The value cannot exceed the current total, which is \(current).")
   }
 
   /// `GET /v1/history?window=15m`.

@@ -57,6 +57,9 @@ final class NodeProblems: Sendable {
     }
   }
 
+  /// Makes the next request check the resources again.
+  func discardFindings() { state.withLock { $0.validUntil = nil } }
+
   private func findings(_ gateway: Gateway, on executor: any Executor, reply: @escaping Reply) {
     let (cached, startsCheck): (Findings?, Bool) = state.withLock { state in
       if let end = state.validUntil, gateway.clock.monotonic < end {

@@ -113,8 +113,8 @@ package enum RowHandlers {
       : "the value of the GROUP BY term, or a JSON array if there are several terms or none"
     var problem = Problem(
       .rowNotFound,
-      "The \(reader.view.kind.rawValue) \"\(reader.stream.name)\" has no row with this key. The key "
-        + "is \(rule). To include the latest records, add ?fresh=true.",
+      "The \(reader.view.kind.rawValue) \"\(reader.stream.name)\" has no row with this key. "
+        + "The key is \(rule). To include the latest records, add ?fresh=true.",
       facts: [("view", .text(reader.stream.name)), ("key", .text(key))])
     for warning in rows.warnings(about: reader.view) { problem.detail += " " + warning }
     problem.headers = rows.headers(reader)
@@ -157,7 +157,7 @@ package enum RowHandlers {
     guard reader.stream.shards.count <= LiveRows.shardsMax else {
       throw Query.invalid(
         "live",
-        "A table with more than \(LiveRows.shardsMax) shards cannot be followed. Follow a view of it."
+        "A table with more than \(LiveRows.shardsMax) shards has no live rows. Follow a view of it."
       )
     }
     let rows = LiveRows(request, reader, format: format, keys: keys)

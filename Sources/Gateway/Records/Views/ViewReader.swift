@@ -96,7 +96,7 @@ extension Request {
       may(.manageQueries, name) && engine.query(other, named: name) != nil
       ? "the \(other.rawValue) with this name is at /v1/\(other.collection)/\(name)"
       : kind == .view && may(.readStreams, name) && engine.stream(named: name) != nil
-        ? "the stream with this name has rows at /v1/views/\(name)/rows if it is declared as a table"
+        ? "a stream has rows at /v1/views/\(name)/rows only if it is declared as a table"
         : "create it with PUT /v1/\(kind.collection)/\(name)"
     return Problem(
       kind.notFound, "The \(kind.rawValue) \"\(name)\" does not exist; \(advice).",

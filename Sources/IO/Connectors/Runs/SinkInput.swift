@@ -1,4 +1,4 @@
-// Supplies a sink with the current rows of its view or table, if it starts with them, and then with its stream's records.
+// Supplies a sink with the current rows of its view or table, if it starts with them, and then with the records.
 import EngineCore
 import NIOCore
 import RunJournals

@@ -8,7 +8,7 @@ package struct InputPosition: Equatable, Sendable {
     package var offsets: [Offset]
     /// The highest event time that each shard has reported.
     var highestTimes: [Int64?]
-    /// Set while the table is being filled with the rows of a view or table, which precede the changes from `offsets` on.
+    /// Set while the table is being filled with current rows, which precede the changes from `offsets` on.
     var seed: Seed?
     /// The `ContinuousDefinition.statementNumber` of the statement that reads the table.
     var statement: Int64 = 0

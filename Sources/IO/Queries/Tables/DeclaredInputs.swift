@@ -59,7 +59,7 @@ package struct ChangedColumn: Sendable, Equatable {
 
   package var message: String {
     isGone
-      ? "The column \(name) of \(stream) was renamed or dropped, so the statement reads NULL for it."
+      ? "The column \(name) of \(stream) was renamed or dropped, so it is read as NULL."
       : "The column \(name) of \(stream) now has more decimal places than the statement keeps."
   }
 
