@@ -487,7 +487,7 @@ paths:
       - $ref: "#/components/parameters/stream"
     get:
       operationId: getTable
-      security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
+      security: [{ token: [streams:read] }]
       tags: [streams]
       summary: Get the columns and the status of a table
       description: |

@@ -43,7 +43,7 @@ enum Routes {
       .refreshesCatalog, on: .stream, needs: .inspectErasures),
     Route(
       "GET", "/v1/streams/{stream}/table", "getTable", async: TableHandler.get, .refreshesCatalog,
-      on: .stream, needs: .anyOfStreams),
+      on: .stream, needs: .readStreams),
     Route(
       "GET", "/v1/streams/{stream}/tier", "getTier", async: TierHandler.get, .refreshesCatalog,
       on: .stream, needs: .anyOfStreams),

@@ -16,6 +16,9 @@ package final class Queries: Sendable {
   package typealias Adoption =
     @Sendable (ContinuousQuery, any Executor, _ then: @escaping @Sendable () -> Void) -> Void
   let adoptReplacement: Adoption
+  /// Records in the catalog that a table has missed records.
+  package typealias GapReport = @Sendable (Stream, any Executor) -> Void
+  let reportGap: GapReport
   /// While this is set, no step is committed, because quotas do not include all states yet.
   let isMeasuringStates = Atomic(false)
   let sourceProgressProvider = Mutex<SourceProgressProvider?>(nil)
@@ -28,12 +31,14 @@ package final class Queries: Sendable {
   package init(
     engine: Engine, runner: any ContinuousRunner, clock: any TimeSource,
     tuning: QueryTuning = QueryTuning(), adoptReplacement: @escaping Adoption,
+    reportGap: @escaping GapReport,
     warn: @escaping @Sendable (String) -> Void
   ) {
     services = QueryServices(
       engine: engine, runner: runner, clock: clock, tuning: tuning, warn: warn)
     placement = QueryPlacement(services)
     self.adoptReplacement = adoptReplacement
+    self.reportGap = reportGap
     services.owner.queries = self
   }
 
@@ -58,8 +63,12 @@ package final class Queries: Sendable {
       summaries(of: queries, on: executor) { _ in then() }
     }
     engine.provideTablePositions { [weak self] table, executor, reply in
-      guard let self else { return reply(nil) }
-      positions(of: table, on: executor) { reply($0?.position?.offsets.first) }
+      guard let self, let stream = engine.output(of: table) else { return reply(nil) }
+      // At the end of a snapshot, its records show which rows it lacks.
+      findCut(in: [stream], from: [stream.shards.map(\.tail)], on: executor) { [self] cut in
+        guard cut.isComplete else { return reply(nil) }
+        positions(of: table, on: executor) { reply($0?.position?.offsets.first) }
+      }
     }
     placement.start()
   }

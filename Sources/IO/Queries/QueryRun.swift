@@ -319,7 +319,7 @@ final class QueryRun {
       return fail(error)
     }
     phase = .reading
-    // Retention waits for a table, so a gap has only records that expired while it was being declared.
+    // Retention waits for a table, unless it was just declared. After a gap, it continues as incomplete.
     source?.skipsGaps = skip == .gap || query.kind == .table
     source?.replaysChanges = query.kind == .query && progress.generation > 0
     let share = engine.sharedBudget(of: query)?.stepBytes ?? .max
@@ -343,7 +343,7 @@ final class QueryRun {
 
   func reportIfCaughtUp() {
     guard let caughtUp, hasStepped, let time = source?.planner.completeUntil,
-      source?.planner.isUnpublished == false
+      source?.isAtCommit == true
     else { return }
     if phase == .idle || time > services.clock.now.milliseconds - 1000 { caughtUp() }
   }

@@ -207,6 +207,10 @@ package final class QueryRunner {
   // MARK: Progress
 
   private func skipped(_ description: String) {
+    if query.kind == .table, let stream = engine.output(of: query) {
+      services.warn("the table \(query.name) lacks rows: \(description)")
+      return services.owner.queries?.reportGap(stream, executor) ?? ()
+    }
     lastSkip = "Skipped on request: \(description)"
     // The description of a window can quote records.
     services.warn("the \(query.kind.rawValue) \(query.name) skipped on request; see its warnings")

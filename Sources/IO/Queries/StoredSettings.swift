@@ -118,6 +118,7 @@ extension QuerySettings {
     settings.definition.tables = plan.inputs.filter(\.isTable).map(\.table).ordered()
     (settings.definition.usesPanes, settings.hasTopList) = (plan.usesPanes, plan.hasTopList)
     settings.definition.publishesCommits = plan.publishesCommits
+    if plan.publishesCommits { settings.definition.keepTimes = nil }
     settings.definition.declaredTables = plan.declaredTables
     return settings
   }

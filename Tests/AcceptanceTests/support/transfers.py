@@ -33,6 +33,9 @@ def run_transfers(server, log, rng, crash):
         log.commit(*(transfers(25, "x" * 100_000) if turn == large_turn else transfers(rng.choice([1, 1, 20]))))
         if turn % 20 == 0:
             views.append(create(server, "views", f"total-{turn}", TOTAL)["name"])
+        if turn == 30:
+            rebuilt = server.request("PATCH", f"/v1/views/{views[0]}?rebuild=true", {"sql": TOTAL + " WHERE 1"})
+            assert rebuilt.status == 200, rebuilt
         if turn == crash_turn:
             crash()
         elif rng.random() < 0.3:
@@ -41,6 +44,7 @@ def run_transfers(server, log, rng, crash):
     until(lambda: server.get("/v1/views/savings/rows/last").status == 200)
     for table, cents in balances.items():
         assert [rows(server, table)[str(number)]["cents"] for number in (0, ACCOUNTS - 1)] == [cents[0], cents[-1]]
+    wait_for(server, f"/v1/views/{views[0]}", lambda view: "replacement" not in view)
     for view in views:
         assert rows(server, view) == {"[]": EXPECTED}
         assert [record["value"] for record in server.read_all(view)] == [EXPECTED]

@@ -119,6 +119,7 @@ def test_retention_waits_for_a_table_that_cannot_store_its_rows(fresh):
     assert server.request("PATCH", "/v1/streams/t", {"retention": {"age": "1s"}}).status == 200
     until(lambda: ("query_retrying", "t") in kinds(problems(server)), interval=0.2)
     assert server.request("POST", "/v1/streams/t:trim", {"before": "tail"}).status == 503
+    assert server.request("POST", "/v1/streams/t/shards/0:trim", {"before": "100"}).status == 200
     assert "is behind" in sql(server, "SELECT count(*) FROM t")["warnings"][0]
     assert server.stop() == 0
     server.arguments = ()

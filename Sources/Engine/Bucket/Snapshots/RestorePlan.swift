@@ -197,7 +197,7 @@ package struct RestorePlan {
   /// The bucket has only the table's history, because journals are not uploaded.
   private mutating func restore(tableOf stream: inout StoredStream, _ restored: RestoredStream) {
     guard stream.table != nil else { return }
-    let start = restored.shards.map(\.offsets.lowerBound)
+    let start = restored.shards.map { $0.gaps.last?.upperBound ?? $0.offsets.lowerBound }
     let isComplete = start.allSatisfy { $0 == .zero } && restored.shards.allSatisfy(\.lost.isEmpty)
     stream.table?.spec.inputs[0].start = start
     stream.table?.spec.isCompleteTable = isComplete

@@ -60,12 +60,13 @@ extension Engine {
     }
   }
 
-  /// Records that a source has sent all rows of the table.
-  package func completeTable(
-    _ stream: Stream, on executor: any Executor, reply: @escaping CatalogReply<Stream>
+  /// Records that a source has sent all rows of the table, or that the table has missed records.
+  package func setComplete(
+    _ isComplete: Bool, ofTable stream: Stream, on executor: any Executor,
+    reply: @escaping CatalogReply<Stream>
   ) {
     ResourceChange(.stream, stream.name, self, on: executor).edit(
       in: catalog.streams, incarnation: stream.incarnation, ifRevision: nil, reply: reply
-    ) { _, document in document.table?.spec.isCompleteTable = true }
+    ) { _, document in document.table?.spec.isCompleteTable = isComplete }
   }
 }

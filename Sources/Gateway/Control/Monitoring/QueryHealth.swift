@@ -104,10 +104,13 @@ private struct QueryProblemBuilder {
 
   private var remedy: (next: String, action: ProblemAction?) {
     guard query.kind != .table else {
-      let next =
-        "Free storage space, or raise the reported limit and restart the server. The table then "
-        + "continues automatically. Until then, retention keeps its records."
-      return (next, nil)
+      let step =
+        status.remedy == .raiseLimit
+        ? "Raise the reported limit, and restart the server."
+        : [nil, .retry, .freeSpace].contains(status.remedy)
+          ? "Fix the reported cause. The table then continues automatically."
+          : "Restore a backup, or delete the stream and load it again."
+      return (step + " Until then, retention keeps its records.", nil)
     }
     let outputs = query.streamReferences.filter { $0.access == .write }
     // No reset helps once a view has taken the name of an output.
@@ -222,16 +225,16 @@ private struct QueryProblemBuilder {
   /// Without a source, the rows are gone for good, and only the table's readers are warned.
   var missingRows: HealthProblem? {
     guard query.kind == .table, !query.spec.isCompleteTable, let stream = engine.output(of: query),
-      let source = engine.connectors(that: .write, stream).first(where: {
+      engine.connectors(that: .write, stream).contains(where: {
         $0.spec.streams.contains(stream.use)
       })
     else { return nil }
-    var problem = problem(
+    return problem(
       .tableIncomplete, .critical,
       "The table began after records had been trimmed or lost, so it lacks their rows.",
-      next: "Reset the source that writes it, which then sends all rows again.")
-    problem.action = .reset(connector: source.name)
-    return problem
+      next:
+        "Reset the source that writes it with `millrace connectors reset NAME`, so that it sends "
+        + "all rows again.")
   }
 
   func lag(waitingFor wait: Duration) -> HealthProblem {

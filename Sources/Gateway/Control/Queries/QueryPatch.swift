@@ -100,7 +100,7 @@ struct QueryPatch {
     if names == nil, let sql = body["sql"]?.asString {
       // Views are listed in `tables` automatically, so they also leave it automatically.
       let words = Set(
-        sql.split { !$0.isLetter && !$0.isNumber && !"_.-".contains($0) }.map(String.init))
+        sql.split { !$0.isLetter && !$0.isNumber && !"_.-~".contains($0) }.map(String.init))
       members["tables"] = .array(
         settings.definition.tables.filter(words.contains).map(JSONValue.string))
       if !words.contains(where: { $0.lowercased() == "limit" }) { members["per"] = .none }

@@ -101,11 +101,15 @@ enum TrimHandlers {
       guard let table = engine.stream(of: stream.use)?.table, let queries else {
         return delete(before: offset)
       }
-      let anyRow = RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1))
-      queries.rows(of: table, anyRow, fresh: true, on: executor) { result in
-        guard let failure = result.failure else { return delete(before: offset) }
-        let detail = "The table has not stored the rows of these records yet. \(failure.message)"
-        reply(.failure(Problem(.ownerUnavailable, detail)))
+      engine.findTrimLimit(of: shard, in: stream, on: executor) { limit in
+        guard offset > limit else { return delete(before: offset) }
+        let anyRow = RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1))
+        queries.rows(of: table, anyRow, fresh: true, on: executor) { result in
+          guard let failure = result.failure else { return delete(before: offset) }
+          let detail =
+            "The table has stored the rows of shard \(shard.index) only up to offset \(limit). "
+          reply(.failure(Problem(.ownerUnavailable, detail + failure.message)))
+        }
       }
     }
     switch position {

@@ -35,6 +35,7 @@ final class MirrorSweep {
   private(set) var hasMissedKeys = false
   /// Whether a key from before the mirror, such as 1.0, is now spelled differently. Its delete can hit the new row.
   private(set) var hasRespelledKeys = false
+  private(set) var hasOtherWriter = false
   private let services: RunServices
   private let extras: FrameExtras
   private let tables: TableAccess
@@ -53,6 +54,11 @@ final class MirrorSweep {
       guard let mirror = notes.mirrors[stream.incarnation], let refresh = mirror.refresh,
         refresh.contains(where: { $0 > .zero })
       else { continue }
+      // A writer that was added during the run has rows that the source does not know.
+      guard route.isMirrored || services.engine.writerCount(of: stream) <= 1 else {
+        hasOtherWriter = true
+        continue
+      }
       guard stream.table == nil else {
         unread.append(Rows(route: route, refresh: refresh))
         continue

@@ -104,6 +104,10 @@ final class SourceRefreshes {
         + "that have vanished from the source."
       notes.differences.note(CopyDifference(.trimmedKeys, message, at: services.clock.now))
     }
+    if sweep.hasOtherWriter {
+      let message = "A stream has another writer, so the rows that a snapshot lacked were kept."
+      notes.differences.note(CopyDifference(.lasting, message, at: services.clock.now))
+    }
     if sweep.hasRespelledKeys {
       let message = "The spelling of keys has changed, so copies need another refresh."
       notes.differences.note(CopyDifference(.sourceGap, message, at: services.clock.now))

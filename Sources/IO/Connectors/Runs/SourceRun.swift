@@ -169,9 +169,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
         return process.stop()
       }
       states.apply(state)
-      for mark in exchange(&marks, with: []) {
-        states.notes.mark(routes[mark.route].stream, isEnd: mark.isEnd)
-      }
+      applyMarks(coveredBy: state.scope)
       commit(batches.drain(state.scope))
       if firstWholeCommit == .max { firstWholeCommit = writer.lastCommit }
       advanceRefreshes(of: process)
@@ -255,6 +253,18 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
         tables.declareColumns(route.stream, schema) { reply($0.failure) }
       }
     default: break
+    }
+  }
+
+  private func applyMarks(coveredBy scope: StateLine.Scope) {
+    for mark in exchange(&marks, with: []) {
+      if case .stream(let name) = scope {
+        guard case .requested(mark.route) = batches.matcher.match(name) else {
+          marks.append(mark)
+          continue
+        }
+      }
+      notes.mark(routes[mark.route].stream, isEnd: mark.isEnd)
     }
   }
 
@@ -404,6 +414,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
   private func end(_ end: RunEnd) {
     guard !hasEnded else { return }
     hasEnded = true
+    writer.abandon()
     silenceTimer?.cancel()
     client.run(ended: end)
   }

@@ -336,7 +336,7 @@ final class ConnectorRunner {
     {
       states.notes.differences.note(difference)
     }
-    start.beginRefreshes(in: &states)
+    start.beginRefreshes(in: &states, hasPosition: opened.position != nil)
     let tables = TableAccess(
       engine: services.engine, queries: services.views.queries, on: runExecutor.executor)
     // The next run repeats a declaration that has failed.

@@ -83,13 +83,20 @@ struct SourceStart {
     }
   }
 
-  /// Marks the start of each mirrored stream that this run reads from the beginning.
-  mutating func beginRefreshes(in states: inout SourceStates) {
-    let isFirstRun = states.isEmpty
-    states.notes.keepMirrors(of: routes.filter { $0.snapshotEnd != nil }.map(\.stream))
-    for (index, route) in routes.enumerated() where route.snapshotEnd != nil {
-      guard !states.notes.isMarked(route.stream) else { continue }
+  /// Begins a refresh of each stream that this run reads from the beginning, unless the source marks its snapshots.
+  /// - Parameter hasPosition: Whether an earlier run has stored a checkpoint, even if it has no state.
+  mutating func beginRefreshes(in states: inout SourceStates, hasPosition: Bool) {
+    let hasNoState = states.isEmpty
+    // A source that no longer marks its snapshots would never end one that it had begun.
+    let kept = routes.filter {
+      $0.snapshotEnd == .mark || $0.snapshotEnd != nil && !states.notes.isMarked($0.stream)
+    }
+    states.notes.keepMirrors(of: kept.map(\.stream))
+    for (index, route) in routes.enumerated()
+    where route.snapshotEnd != nil && !states.notes.isMarked(route.stream) {
       if !states.notes.isRefreshing(route.stream) {
+        // A source that keeps its position elsewhere never sends a state, and does not send all rows either.
+        let isFirstRun = hasNoState && (route.isMirrored || !hasPosition)
         guard route.snapshotEnd == .endOfRun,
           isFirstRun || catalog.fullRefreshStreams.contains(route.name)
         else { continue }

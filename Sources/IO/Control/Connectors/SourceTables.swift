@@ -36,7 +36,7 @@ extension TableAccess {
       guard engine.stream(of: stream.use)?.table?.spec.isCompleteTable == false else {
         return change(reply)(.success(stream))
       }
-      engine.completeTable(stream, on: executor, reply: change(reply))
+      engine.setComplete(true, ofTable: stream, on: executor, reply: change(reply))
     }
   }
 }

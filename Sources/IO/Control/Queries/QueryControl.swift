@@ -18,7 +18,7 @@ extension Queries {
     }
     self.init(
       engine: engine, runner: runner, clock: clock, tuning: tuning, adoptReplacement: adopt,
-      warn: warn)
+      reportGap: { engine.setComplete(false, ofTable: $0, on: $1) { _ in } }, warn: warn)
   }
 
   /// Applies settings that keep the state.
@@ -54,12 +54,11 @@ extension Queries {
           from: $0.spec.settings["replacement"] ?? $0.spec.settings)
       }, on: executor
     ) { [self] result in
-      guard plan.usesPanes || plan.publishesCommits || !plan.declaredTables.isEmpty,
-        case .failure(let error) = result, error.unsupportedFeature != nil
+      guard plan.usesPanes, case .failure(let error) = result, error.unsupportedFeature != nil
       else { return reply(result) }
-      // During a rolling upgrade, the statement runs as it does in earlier versions.
+      // During a rolling upgrade, the window stores its records as earlier versions do.
       var plan = plan
-      (plan.usesPanes, plan.publishesCommits, plan.declaredTables) = (false, false, [])
+      plan.usesPanes = false
       ensure(
         kind, name, settings, plan, createOnly: createOnly, client: client, on: executor,
         reply: reply)

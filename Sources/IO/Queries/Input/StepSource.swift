@@ -77,6 +77,10 @@ package final class StepSource {
   private var cut: CommitCut?
   /// For each input, the offsets of the last page of rows that was taken in. No cut may precede them.
   private var seedEnds: [Int: [Offset]] = [:]
+  /// The number of inputs that precede those of a replacement.
+  private let currentInputCount: Int
+  /// Whether the last step has left all statements at a commit, or they do not wait for commits.
+  private(set) var isAtCommit = false
   private var confirmedAt: Duration?
   /// Source records that wait until the lookup tables have reached `tails`, which were taken after they were read.
   private var held: (batches: [ContinuousStep.Batch], tails: [[Offset]])?
@@ -101,6 +105,7 @@ package final class StepSource {
     (engine, owner) = (services.engine, services.owner)
     clock = services.clock
     stepBytes = services.tuning.stepBytes
+    currentInputCount = position.tables.count { $0.statement == position.tables[0].statement }
     feed = InputFeed(engine: engine, on: executor)
     planner = StepPlanner(
       definition, plan, at: position, isBounded: endsAtTails, now: clock.monotonic)
@@ -143,7 +148,9 @@ package final class StepSource {
     guard let (step, seed) = current else { preconditionFailure("no step awaits a result") }
     current = nil
     let records = planner.advance(step, result, now: clock.monotonic)
-    if !result.hasMore, position.hasReached(tails) { cut = nil }
+    isAtCommit = !planner.isUnpublished && (cut.map { position.hasReached($0.offsets) } ?? true)
+    // A replacement's backlog must not hold up the current statement.
+    if !result.hasMore, position.hasReached(Array(tails.prefix(currentInputCount))) { cut = nil }
     // A lookup table is in use as long as its source is, even if it has no new records. The current revision is
     // looked up because the idle TTL may have been set later.
     if records > 0 { for stream in streams { engine.stream(of: stream.use)?.markUsed() } }
@@ -273,7 +280,7 @@ package final class StepSource {
       })
   }
 
-  /// Whether the inputs may be within a commit after `batches`.
+  /// Whether the current statement's inputs may be within a commit after `batches`.
   private func isPartial(after batches: [ContinuousStep.Batch]) -> Bool {
     guard let cut else { return false }
     var reached = position
@@ -281,7 +288,7 @@ package final class StepSource {
       reached[InputShard(input: batch.input, shard: batch.records.shard)] =
         batch.records.range.upperBound
     }
-    return !cut.isComplete || !reached.hasReached(cut.offsets)
+    return !cut.isComplete || !reached.hasReached(Array(cut.offsets.prefix(currentInputCount)))
   }
 
   private func readSources(at now: StepPlanner.Now) {

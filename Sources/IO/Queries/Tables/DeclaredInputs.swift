@@ -3,10 +3,17 @@ import EngineCore
 import Wire
 
 extension Engine {
+  /// During a rolling upgrade, statements run as they do in earlier versions.
+  private var allNodesSupportTables: Bool {
+    (services.cluster?.lastView?.nodes ?? []).allSatisfy {
+      $0.features.contains(Feature.tables.rawValue)
+    }
+  }
+
   /// Returns the definition to validate. The inputs are not known yet, so every word of the statement may name one.
   func declaringInputs(of original: ContinuousDefinition) -> ContinuousDefinition {
     var definition = original
-    let words = definition.sql.split { !$0.isLetter && !$0.isNumber && !"_.-$".contains($0) }
+    let words = definition.sql.split { !$0.isLetter && !$0.isNumber && !"_.-~$".contains($0) }
     let names = Set(words.map(String.init)).subtracting(definition.joins.map(\.table)).ordered()
     if definition.kind == .view {
       definition.views = queries(.view, prefix: "", after: nil, limit: .max).map(\.name)
@@ -21,6 +28,7 @@ extension Engine {
     let streams =
       names.map { ($0, HistoryName.stream(of: $0)) }
       + definition.joins.map { ($0.table, $0.stream) }
+    guard allNodesSupportTables else { return definition }
     definition.declaredTables = streams.compactMap { table, name in
       let columns = stream(named: name)?.spec.columns?.declared ?? []
       let special = columns.filter { $0.scale != nil || $0.ignoresCase }
@@ -38,7 +46,7 @@ extension Engine {
       plan.inputs.contains { $0.table == table.name }
     }
     plan.publishesCommits =
-      plan.kind == .view && plan.inputs[0].isTable
+      plan.kind == .view && plan.inputs[0].isTable && allNodesSupportTables
       && plan.inputs.compactMap { stream(named: $0.stream) }.contains {
         $0.table != nil || !connectors(that: .write, $0).filter(\.isSource).isEmpty
       }

@@ -15,13 +15,14 @@ final class InputWarnings: Sendable {
     /// The `CatalogLedger.version` for which `upstream` holds.
     var version = -1
     var upstream: [UInt64: Upstream] = [:]
-    /// Whether each source was stopped, by incarnation. All entries are discarded at `expiry`.
-    var stopped: [UInt64: Bool] = [:]
-    var expiry = Duration.zero
+    /// The last answer of each source, by incarnation.
+    var answers: [UInt64: (isStopped: Bool, at: Duration, askedAt: Duration)] = [:]
   }
 
-  /// A read can miss a source's failure for this long, which spares most reads a call to the source's node.
-  private static let lifetime = Duration.seconds(1)
+  /// A read asks a source again after this long, but does not wait for the answer.
+  private static let askInterval = Duration.seconds(1)
+  /// A read waits for a source whose last answer is older than this.
+  private static let lifetime = Duration.seconds(5)
 
   private let state = Mutex(State())
 
@@ -46,20 +47,27 @@ final class InputWarnings: Sendable {
       reply(warnings)
     }
     guard !upstream.sources.isEmpty else { return finish(false) }
-    let now = queries.services.clock.monotonic
-    let known = state.withLock { state in
-      if now >= state.expiry { (state.stopped, state.expiry) = ([:], now + Self.lifetime) }
-      return upstream.sources.map { state.stopped[$0.incarnation] }
-    }
-    let all = JoinAll<Bool>(known.count) { finish($0.contains(true)) }
+    let clock = queries.services.clock
+    let all = JoinAll<Bool>(upstream.sources.count) { finish($0.contains(true)) }
     for (index, source) in upstream.sources.enumerated() {
-      if let isStopped = known[index] {
-        all.finish(index, isStopped)
-        continue
+      let (id, now) = (source.incarnation, clock.monotonic)
+      let (known, isDue) = state.withLock { state -> (Bool?, Bool) in
+        guard let answer = state.answers[id], now - answer.at < Self.lifetime else {
+          return (nil, true)
+        }
+        let isDue = now - answer.askedAt >= Self.askInterval
+        if isDue { state.answers[id]?.askedAt = now }
+        return (answer.isStopped, isDue)
       }
+      if let known { all.finish(index, known) }
+      guard isDue else { continue }
       queries.progress(of: source, in: [], on: executor) { [self] progress in
-        state.withLock { $0.stopped[source.incarnation] = progress.isStopped }
-        all.finish(index, progress.isStopped)
+        let now = clock.monotonic
+        state.withLock { state in
+          state.answers = state.answers.filter { now - $0.value.at < Self.lifetime }
+          state.answers[id] = (progress.isStopped, now, now)
+        }
+        if known == nil { all.finish(index, progress.isStopped) }
       }
     }
   }
