@@ -18,6 +18,7 @@ from support.polling import until
 from support.server import BINARY, Answer
 
 from .clock import DAY, FastClock
+from .nats_heap import ProfiledNats
 
 CERTIFICATE_DAYS = 40
 """A server that kept a replaced certificate would soon use an expired one."""
@@ -169,6 +170,7 @@ class ThreeNodes(Deployment):
         super().__init__(directory, bucket)
         self.cluster = Cluster(self.folder, BINARY, settings=self.flags)
         self.cluster.clock = self.clock
+        self.cluster.servers = [ProfiledNats(server) for server in self.cluster.servers]
         self.nodes = self.cluster.nodes = [
             FastNode(node.name, self.cluster.folder, node.place, self.cluster) for node in self.cluster.nodes]
 

@@ -24,8 +24,11 @@ JOURNALS = {
 UNPURGED_BYTES = 4 * MIB
 """A dedicated log keeps this many bytes of trimmed records before it purges them."""
 LOG_FILE_BYTES = 32 * MIB
-CACHED_BYTES = 2 * MIB
-"""The monthly reads of the tiered streams stay in the cache, which is far from its limit."""
+TIER_CACHE_BYTES = MIB
+"""The tier's cache keeps about 2 KB for each object that was read. It stays far below its limit throughout the year."""
+FILLING_BYTES = 256 * KIB
+"""Other bounded structures of a node are not full in month 2 either. The largest are the list of 1,000 cluster events,
+the cache of frames, the HPACK tables of connections between nodes, and libcurl's pools of handles and connections."""
 UNMERGED_OBJECTS = 32
 """A shard merges its small objects only when that saves 24, and keeps those of its local period apart."""
 
@@ -52,7 +55,7 @@ def processes(deployment: Deployment) -> Iterator[Measure]:
     """The sums over all nodes."""
     nodes = deployment.nodes
     heap_bytes = sum(deployment.clock.heap_bytes(node.pid) for node in nodes)
-    yield Measure("heap bytes", heap_bytes, CACHED_BYTES * len(nodes))
+    yield Measure("heap bytes", heap_bytes, TIER_CACHE_BYTES + FILLING_BYTES * len(nodes))
     resident_bytes = sum(_field(node.pid, "status", "RssAnon") * KIB for node in nodes)
     yield Measure("resident bytes", resident_bytes, 8 * MIB * len(nodes))
     for name, folder in ("descriptors", "fd"), ("threads", "task"):
@@ -99,10 +102,10 @@ def _nats(nodes: ThreeNodes) -> Iterator[Measure]:
     yield Measure("bytes in pools, with journals", sum(log["bytes"] for log in pools), sum(JOURNALS.values()))
     yield Measure("bytes in dedicated logs", sum(log["bytes"] for log in dedicated), len(dedicated) * UNPURGED_BYTES)
     servers = nodes.cluster.servers
-    yield Measure("NATS files", sum(len(files_under(server.data)) for server in servers), 10 * len(servers))
-    # This limit detects only a large leak, because it includes the garbage that Go has not collected or returned.
-    resident_bytes = sum(_field(server.pid, "status", "RssAnon") * KIB for server in servers)
-    yield Measure("NATS resident bytes", resident_bytes, 64 * MIB * len(servers))
+    # A stream's other files are fixed in number, but NATS creates some of them on timers that follow the real time.
+    blocks = [file for server in servers for file in files_under(server.data) if file.suffix == ".blk"]
+    yield Measure("NATS message blocks", len(blocks), 2 * len(servers))
+    yield Measure("NATS heap bytes", sum(server.heap_bytes() for server in servers), 2 * MIB * len(servers))
 
 
 def objects(deployment: Deployment, incarnations: dict[str, str]) -> Iterator[Measure]:
