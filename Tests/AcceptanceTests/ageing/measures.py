@@ -19,7 +19,7 @@ GROWTH_MAX = 1.1
 """The random workload, and the timing of background work, change most measures a little."""
 JOURNALS = {
     "subscriptions/packing": 256 * KIB, "subscriptions/large-orders": 256 * KIB, "views/revenue": 4 * MIB,
-    "connectors/import": 4 * KIB}
+    "connectors/import": 4 * KIB, "streams/prices": 4 * MIB}
 """How much each journal may grow before the server compacts it."""
 UNPURGED_BYTES = 4 * MIB
 """A dedicated log keeps this many bytes of trimmed records before it purges them."""
@@ -81,7 +81,8 @@ def _local_store(server: SingleServer) -> Iterator[Measure]:
     yield Measure("catalog bytes", catalog_bytes, 0)
     stream_bytes = _bytes_under(data / "shards")
     for path, slack in JOURNALS.items():
-        shard = int(server.admin.get(f"/v1/{path}")["incarnation"])
+        # A table's journal gets the ID that follows that of its shard.
+        shard = int(server.admin.get(f"/v1/{path}")["incarnation"]) + path.startswith("streams/")
         journal_bytes = _bytes_under(data / f"shards/{shard // 1000}/{shard}")
         stream_bytes -= journal_bytes
         yield Measure(f"journal bytes of {path}", journal_bytes, slack)

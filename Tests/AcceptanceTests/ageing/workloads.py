@@ -1,4 +1,4 @@
-"""What the application uses besides the tutorial's resources: tiered streams, short streams and a connector."""
+"""What the application uses besides the tutorial's resources: tiered streams, short streams, a table and a source."""
 
 import random
 
@@ -90,3 +90,30 @@ class DailyImport(Workload):
     def end_month(self) -> None:
         self.check()
         assert self.imported == self.released
+
+
+class PriceTable(Workload):
+    """A table with the default retention. Its first row never changes, and each month checks it with a new view."""
+
+    PATH = "/v1/streams/prices"
+
+    def __init__(self, deployment: Deployment, rng: random.Random) -> None:
+        super().__init__(deployment, rng)
+        self.cents: dict[int, int] = {}
+        self.admin.call("PUT", self.PATH, {"table": True})
+        for item in range(10):
+            self.set_price(item)
+
+    def set_price(self, item: int) -> None:
+        self.cents[item] = self.rng.randrange(1000)
+        self.admin.call("POST", f"{self.PATH}/records?key_pointer=/item", {"item": item, "cents": self.cents[item]})
+
+    def work(self, day: float) -> None:
+        self.set_price(self.rng.randrange(1, 10))
+
+    def end_month(self) -> None:
+        self.admin.call("PUT", "/v1/views/price-list", {"sql": "SELECT item, cents FROM prices"})
+        for name in "prices", "price-list":
+            rows = [row["value"] for row in self.admin.get(f"/v1/views/{name}/rows?fresh=true")["items"]]
+            assert {row["item"]: row["cents"] for row in rows} == self.cents
+        self.admin.call("DELETE", "/v1/views/price-list")
