@@ -1518,6 +1518,11 @@ export class LiveView {
    * @type {string | undefined}
    */
   #stoppedBecause;
+  /**
+   * The warnings of the last `status` event.
+   * @type {string[]}
+   */
+  #warnings = [];
   #failures = 0;
   /** @type {ViewSnapshot<T>} */
   #snapshot = { rows: new Map(), status: "loading" };
@@ -1647,6 +1652,8 @@ export class LiveView {
         } else if (name === "status") {
           stoppedBecause = data.state === "running" ? undefined : data.message ?? `The view's state is ${data.state}.`;
           this.#stoppedBecause = stoppedBecause;
+          for (const text of data.warnings ?? []) if (!this.#warnings.includes(text)) this.#transport.warn(text);
+          this.#warnings = data.warnings ?? [];
         } else if (name === "ready" && incoming) {
           [this.#rows, this.#isLoaded, this.#haveRowsChanged, incoming] = [incoming, true, true, undefined];
           [this.#interruption, this.#stoppedBecause] = [undefined, stoppedBecause];

@@ -8,7 +8,7 @@ public enum ClientCommands {
   public static var records: [any ParsableCommand.Type] {
     [
       AppendCommand.self, ReadCommand.self, TailCommand.self, ConsumeCommand.self,
-      ForwardCommand.self, SQLCommand.self,
+      ForwardCommand.self, SQLCommand.self, CaptureCommand.self,
     ]
   }
 

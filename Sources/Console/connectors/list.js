@@ -17,6 +17,7 @@ export function connectorList({ query, signal }) {
   const request = () => pageRequest("/v1/connectors", { prefix });
   const createButton = () =>
     button("Create connector", href("connectors", "", { new: "choose" }), { kind: "primary", icon: "plus" });
+  const captureButton = () => button("Capture a database", href("connectors", "", { new: "capture" }));
   const list = listView({
     signal,
     label: "Connectors",
@@ -41,7 +42,7 @@ export function connectorList({ query, signal }) {
           ),
   });
   return [
-    pageHeader({ title: "Connectors", actions: [curlButton(request), createButton()] }),
+    pageHeader({ title: "Connectors", actions: [curlButton(request), captureButton(), createButton()] }),
     h(
       "div",
       { class: "toolbar" },

@@ -1,4 +1,4 @@
-// The rows of a view: a live, sortable copy of a small view, or the pages of a large one.
+// The rows of a view or table: a live, sortable copy of a small one, or the pages of a large one.
 import { call } from "../core/api.js";
 import { childController, poll } from "../core/connection.js";
 import { h, replace, update } from "../core/dom.js";
@@ -66,7 +66,7 @@ function compare(a, b) {
 
 /** @param {Row[]} rows @param {import("../ui/table.js").Sort} [sort] */
 function rowTable(rows, sort) {
-  if (rows.length === 0) return emptyState("No rows", "Rows appear here when records match the statement.");
+  if (rows.length === 0) return emptyState("No rows", "Rows appear here as soon as there are any.");
   const names = [...new Set(rows.flatMap(row => [...row.cells.keys()]))];
   /** @type {import("../ui/table.js").Column<Row>[]} */
   const columns = names.slice(0, COLUMNS_SHOWN).map(name => ({
@@ -98,13 +98,13 @@ function pagedRows(path, signal, showState) {
     },
     render: ({ items, next_page_token: next }) => [
       rowTable(items.map((/** @type {any} */ { key, value }) => rowOf(key, value))),
-      pager(next, "This view is too large to follow live, so the page is refreshed every five seconds."),
+      pager(next, "There is too much data to follow live, so the page is refreshed every five seconds."),
     ],
   }).node;
 }
 
 /**
- * Warns while a query or view upstream is stopped, which only a fresh read reports.
+ * Shows the warnings about a view's input. Only a fresh read reports that a query or view upstream is stopped.
  * @param {string} path
  * @param {AbortSignal} signal
  */
@@ -114,8 +114,9 @@ function upstreamNotice(path, signal) {
     // A lagging view would occupy one of the browser's few connections. The page reports lag and errors elsewhere.
     const attempt = childController(signal);
     setTimeout(() => attempt.abort(), UPSTREAM_WAIT_MS);
-    const page = await call({ path, query: { fresh: true, page_size: 1 } }, attempt.signal).catch(() => null);
-    const warnings = page?.view_state ? [] : (page?.warnings ?? []);
+    let page = await call({ path, query: { fresh: true, page_size: 1 } }, attempt.signal).catch(() => null);
+    if (!page || page.view_state) page = await call({ path, query: { page_size: 1 } }, signal).catch(() => null);
+    const warnings = page?.warnings ?? [];
     node.hidden = warnings.length === 0;
     update(node, warningsNotice(warnings));
   });
@@ -125,11 +126,13 @@ function upstreamNotice(path, signal) {
 /**
  * The page must also pass each state that it loads to `showState`, because a live connection gets no event for a view
  * that resumed while the connection was closed.
- * @param {import("./model.js").Query} view
+ * @param {{name: string, state_rows?: string | null}} view
  * @param {AbortSignal} signal
  * @param {() => unknown} onStatus Runs when the live connection reports a new state.
+ * @param {{isTable?: boolean, isPaged?: boolean}} options The page of a table shows the warnings itself.
  */
-export function rowsPanel({ name, state_rows: size }, signal, onStatus) {
+export function rowsPanel({ name, state_rows: size }, signal, onStatus, { isTable, isPaged } = {}) {
+  const noun = isTable ? "table" : "view";
   const path = pathOf(VIEW, name, "/rows");
   const request = { path, query: { live: "sse" } };
   const status = h("span", { role: "status" });
@@ -155,7 +158,7 @@ export function rowsPanel({ name, state_rows: size }, signal, onStatus) {
   function showState(state) {
     const stale = STALE_STATES[state];
     staleness.hidden = !stale;
-    update(staleness, stale && notice(stale[0], `These rows may be out of date, because the view ${stale[1]}.`));
+    update(staleness, stale && notice(stale[0], `These rows may be out of date, because the ${noun} ${stale[1]}.`));
   }
 
   function draw() {
@@ -181,7 +184,7 @@ export function rowsPanel({ name, state_rows: size }, signal, onStatus) {
 
   /** @param {string} event @param {any} data */
   function onEvent(event, data) {
-    if (event === "end") return stop(emptyState("The view was deleted", "It has no rows any more."));
+    if (event === "end") return stop(emptyState(`The ${noun} was deleted`, "It has no rows any more."));
     if (event === "status") {
       showState(data.state);
       onStatus();
@@ -205,12 +208,12 @@ export function rowsPanel({ name, state_rows: size }, signal, onStatus) {
     if (!timer) timer = setTimeout(draw, event === "ready" ? 0 : REDRAW_MS);
   }
 
-  if (Number(size) > LIVE_ROWS_MAX) showPages();
+  if (isPaged || Number(size) > LIVE_ROWS_MAX) showPages();
   else
     follow(request, live.signal, {
       onEvent,
       onState: state => replace(status, state === "live" ? badge("Live", "good") : badge("Reconnecting", "warn")),
     }).catch(error => live.signal.aborted || stop(errorState(error)));
   const heading = { title: "Rows", actions: [status, curlButton(request)] };
-  return { node: section(heading, staleness, upstreamNotice(path, signal), content), showState };
+  return { node: section(heading, staleness, !isTable && upstreamNotice(path, signal), content), showState };
 }

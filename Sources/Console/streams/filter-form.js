@@ -59,6 +59,7 @@ export function filterForm(stream, { shard, key, where, select }, from) {
       const position = values.start === "time" ? time() : values.start === "offset" ? readOffset(values) : values.start;
       navigate(
         href("streams", stream.name, {
+          tab: stream.table ? "records" : null,
           key: values.key,
           shard: values.shard,
           ...filterFrom(values),

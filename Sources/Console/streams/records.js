@@ -86,7 +86,7 @@ function noRecordsState({ stream, shard, key, where, select }, shown, isAppendab
   );
 }
 
-/** @param {Selection} selection @param {RecordWindow} shown @param {boolean} isOldestFirst */
+/** @param {Selection & {tab?: string}} selection @param {RecordWindow} shown @param {boolean} isOldestFirst */
 function pageLinks({ stream, ...filters }, shown, isOldestFirst) {
   /** @param {string} direction @param {string} cursor */
   const link = (direction, cursor) =>
@@ -246,7 +246,7 @@ export function recordsTab(stream, query, signal, onEnd, isAppendable) {
       ),
       curlButton(request, { small: true }),
       h("div", { class: "segments" }, formatButton("Columns", false), formatButton("JSON", true)),
-      pageLinks(selection, shown, isOldestFirst),
+      pageLinks({ ...selection, tab: stream.table ? "records" : undefined }, shown, isOldestFirst),
     );
   }
 

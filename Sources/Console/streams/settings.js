@@ -51,6 +51,15 @@ function changed(text, before) {
   return text.trim() === (before ?? "") ? undefined : text.trim() || null;
 }
 
+function tableField() {
+  return field({
+    label: "Table",
+    name: "table",
+    type: "checkbox",
+    hint: "Keeps the latest record of each key as a row, whatever the retention is. Records must be JSON and have a key. This cannot be undone.",
+  });
+}
+
 /**
  * The fields that both dialogs have.
  * @param {Pick<Stream, "retention" | "labels" | "limits" | "idle_ttl" | "expires_at" | "close_after" | "tier">} stream
@@ -161,6 +170,7 @@ function settingsFields(stream, canExpire = true) {
     return {
       retention: { age: values.age.replaceAll(" ", "") || null, bytes: readSize(values, "size") },
       tier: local && { local },
+      table: "table" in values || undefined,
       idle_ttl: changed(values.idle, idleTTL),
       expires_at: changed(values.expires, expiresAt),
       close_after: changed(values.silence, close),
@@ -207,6 +217,7 @@ export function createStream() {
         placeholder: "Any",
         hint: "Appends of other types are rejected. The type cannot be changed later.",
       }),
+      tableField(),
       settings.nodes,
     ],
     submit: values =>
@@ -287,7 +298,7 @@ export async function editStream(name, onChange, isView = false) {
   formDialog({
     title: `Edit ${name}`,
     submitLabel: "Save",
-    body: settings.nodes,
+    body: [settings.nodes, !stream.table && !stream.content_type && !isView && !name.startsWith("_") && tableField()],
     request,
     async submit(values) {
       const change = request(values);

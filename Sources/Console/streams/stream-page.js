@@ -1,4 +1,4 @@
-// The page of one stream: its statistics, and tabs for its records, shards, storage, users and settings.
+// The page of one stream: its statistics, and tabs for its rows, records, shards, storage, users and settings.
 import { ApiError, call, path } from "../core/api.js";
 import { childController, imported } from "../core/connection.js";
 import { h, replace, update } from "../core/dom.js";
@@ -14,33 +14,42 @@ import { watchProblems } from "../ui/problems.js";
 import { REFERENCE_COLUMNS, creatorLink, referenceKey } from "../ui/related.js";
 import { listView, pageRequest } from "../ui/resource.js";
 import { pager, table } from "../ui/table.js";
-import { view } from "../ui/view.js";
+import { errorState, loadingState, view } from "../ui/view.js";
 import { recordsTab } from "./records.js";
 import { storageTab } from "./storage.js";
 import { atLeast, isFull, manageButtons, retentionText } from "./stream-table.js";
 
 /** @typedef {import("./stream-table.js").Stream} Stream */
 
-/** @param {import("../core/router.js").Route} route */
-export function streamPage({ name, query, signal }) {
-  const request = { path: path`/v1/streams/${name}`, query: { stats: true } };
+/** A link with one of these parameters opens the records of a table instead of its rows. */
+const RECORD_PARAMETERS = ["from", "cursor", "shard", "key", "where", "select"];
+
+/** @param {string} name @param {URLSearchParams} query @param {Stream | null} stream */
+function chooseTab(name, query, stream) {
   const available = [
+    stream?.table && { id: "rows", title: "Rows" },
     can("streams:read", name) && { id: "records", title: "Records" },
     { id: "shards", title: "Shards" },
     { id: "storage", title: "Storage" },
     { id: "resources", title: "Readers and writers" },
     { id: "settings", title: "Settings" },
   ].flatMap(item => (item ? [item] : []));
+  const implied = RECORD_PARAMETERS.some(parameter => query.has(parameter)) ? "records" : null;
   // Earlier releases had a tab for subscriptions only.
-  const wanted = query.get("tab") === "subscriptions" ? "resources" : query.get("tab");
-  const tab = available.find(({ id }) => id === wanted)?.id ?? available[0].id;
+  const wanted = query.get("tab") === "subscriptions" ? "resources" : (query.get("tab") ?? implied);
+  return { available, tab: available.find(({ id }) => id === wanted)?.id ?? available[0].id };
+}
+
+/** @param {import("../core/router.js").Route} route */
+export function streamPage({ name, query, signal }) {
+  const request = { path: path`/v1/streams/${name}`, query: { stats: true } };
   const header = h("div");
   const panel = h("div", { class: "stack" });
   /**
-   * The panel is rebuilt when the stream is deleted or replaced.
+   * The panel is rebuilt when the stream is deleted or replaced, or becomes a table.
    * @type {string | undefined}
    */
-  let incarnation;
+  let panelKey;
   let panelVisit = new AbortController();
   let isAppendable = false;
   const users = watchUsers(name, signal, () => summary.redraw());
@@ -51,6 +60,7 @@ export function streamPage({ name, query, signal }) {
 
   /** @param {Stream | null} stream */
   function showStream(stream) {
+    const { tab } = chooseTab(name, query, stream);
     const append = async () => stream && (await imported(import("./append.js"))).appendRecord(stream, summary.refresh);
     const close = async () => (await imported(import("./lifecycle.js"))).closeStream(name, summary.refresh);
     const findKey = async () =>
@@ -67,7 +77,12 @@ export function streamPage({ name, query, signal }) {
       pageHeader({
         title: name,
         parent: { title: "Streams", href: href("streams") },
-        badges: [stream?.closed && badge("Closed"), stream?.tier && badge("Tiered"), isView && badge("Changes of a view")],
+        badges: [
+          stream?.table && badge("Table"),
+          stream?.closed && badge("Closed"),
+          stream?.tier && badge("Tiered"),
+          isView && badge("Changes of a view"),
+        ],
         actions: stream && [
           can("streams:read", name) && button("Find key", findKey),
           canOpen("sql") &&
@@ -83,11 +98,13 @@ export function streamPage({ name, query, signal }) {
       }),
     );
     if (stream && tab === "settings") update(panel, settingsTab(stream, request));
-    if (stream?.incarnation === incarnation) return;
-    incarnation = stream?.incarnation;
+    const key = stream ? `${stream.incarnation} ${tab}` : undefined;
+    if (key === panelKey) return;
+    panelKey = key;
     panelVisit.abort();
     panelVisit = childController(signal);
     if (!stream) replace(panel);
+    else if (tab === "rows") showTable(panel, stream, panelVisit.signal);
     else if (tab === "records")
       replace(panel, recordsTab(stream, query, panelVisit.signal, summary.refresh, () => isAppendable));
     else if (tab === "shards") replace(panel, shardsTab(name, query, panelVisit.signal));
@@ -106,6 +123,7 @@ export function streamPage({ name, query, signal }) {
     /** @returns {import("../core/dom.js").Child} */
     render(stream) {
       showStream(stream);
+      const { available, tab } = chooseTab(name, query, stream);
       return [
         problems.notices(isFull(stream) ? ["stream_full"] : []),
         isFull(stream) &&
@@ -118,6 +136,15 @@ export function streamPage({ name, query, signal }) {
   });
   showStream(null);
   return [header, summary.node, panel];
+}
+
+/** @param {HTMLElement} panel @param {Stream} stream @param {AbortSignal} signal */
+function showTable(panel, stream, signal) {
+  replace(panel, loadingState());
+  imported(import("./table-tab.js")).then(
+    ({ tableTab }) => signal.aborted || replace(panel, tableTab(stream, signal)),
+    error => signal.aborted || replace(panel, errorState(error)),
+  );
 }
 
 /** @param {Stream} stream */

@@ -22,6 +22,7 @@ import { table } from "../ui/table.js";
  * @property {string} created_at
  * @property {{local: string} | null} [tier] Null if tiering was turned off.
  * @property {boolean} [closed]
+ * @property {boolean} [table]
  * @property {string} [content_type]
  * @property {string} [expires_at]
  * @property {string} [idle_ttl]
@@ -97,7 +98,8 @@ export function streamTable(streams, { sort, onChange, views } = {}) {
         title: "Name",
         sort: "name",
         grow: true,
-        cell: ({ name, closed }) => [
+        cell: ({ name, closed, table: isTable }) => [
+          isTable && badge("Table"),
           closed && badge("Closed"),
           views?.has(name) && badge("View"),
           h("a", { href: href("streams", name), title: name }, name),

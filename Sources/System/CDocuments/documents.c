@@ -32,6 +32,12 @@ static const millrace_console_file files[] = {
   {"codemirror/show-hint.js", (const unsigned char[]){
 #embed "/usr/share/javascript/codemirror/addon/hint/show-hint.js" suffix(,)
   0}},
+  {"connectors/capture-plan.js", (const unsigned char[]){
+#embed "../../Console/connectors/capture-plan.js" suffix(,)
+  0}},
+  {"connectors/capture.js", (const unsigned char[]){
+#embed "../../Console/connectors/capture.js" suffix(,)
+  0}},
   {"connectors/configuration.js", (const unsigned char[]){
 #embed "../../Console/connectors/configuration.js" suffix(,)
   0}},
@@ -298,6 +304,9 @@ static const millrace_console_file files[] = {
   0}},
   {"streams/stream-table.js", (const unsigned char[]){
 #embed "../../Console/streams/stream-table.js" suffix(,)
+  0}},
+  {"streams/table-tab.js", (const unsigned char[]){
+#embed "../../Console/streams/table-tab.js" suffix(,)
   0}},
   {"streams/value-columns.js", (const unsigned char[]){
 #embed "../../Console/streams/value-columns.js" suffix(,)

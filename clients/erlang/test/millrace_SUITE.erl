@@ -19,6 +19,7 @@ all() ->
      bad_verdicts_do_not_stop_the_consumer, large_numbers_round_trip, a_linked_exit_fails_one_message,
      a_filtered_read_resumes_after_empty_pages, a_filter_is_never_ignored, statements_return_exact_rows,
      a_streamed_result_is_complete_or_an_error, views_are_managed_read_and_followed,
+     a_table_is_read_and_followed,
      a_pipeline_is_updated_and_rebuilt, readers_and_consumers_end_at_a_close].
 
 suite() -> [{timetrap, {seconds, 120}}].
@@ -141,6 +142,22 @@ views_are_managed_read_and_followed(Config) ->
     ?assertMatch({ok, [#{<<"name">> := <<"current">>}]}, millrace_views:list(here, view)),
     {ok, _} = millrace_views:delete(here, View),
     ?assertMatch({error, #{code := view_not_found}}, millrace_views:status(here, View)).
+
+a_table_is_read_and_followed(_) ->
+    Table = <<"prices">>,
+    {ok, #{<<"table">> := true}} = millrace:ensure_stream(here, Table, #{table => true}),
+    {ok, _} = millrace:append(here, Table, #{key => <<"tea">>, value => #{cents => 400}}),
+    ?assertEqual({ok, #{<<"cents">> => 400}}, millrace_views:row(here, Table, <<"tea">>, #{fresh => true})),
+    Handle = fun
+        (ready, Events) ->
+            {ok, _} = millrace:append(here, Table, #{key => <<"tea">>, value => #{<<"_ab_cdc_deleted_at">> => 1}}),
+            {ok, Events};
+        ({row, _, null} = Event, Events) -> {stop, Events ++ [Event]};
+        (Event, Events) -> {ok, Events ++ [Event]}
+    end,
+    ?assertMatch(
+        {ok, [snapshot, {row, <<"tea">>, #{<<"cents">> := 400}}, {row, <<"tea">>, null}], _},
+        millrace_views:follow(here, Table, Handle, [], #{})).
 
 a_pipeline_is_updated_and_rebuilt(Config) ->
     Stream = ?config(stream, Config),

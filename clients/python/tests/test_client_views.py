@@ -145,6 +145,21 @@ def test_fresh_reads_warn_once_for_each_pause_of_an_upstream_query(client, strea
         client.resume_query(copy)
 
 
+def test_a_table_is_read_and_followed_with_its_warnings(client, stream, caplog):
+    client.append(stream, {"n": 0}, key="trimmed")
+    client.call("POST", f"/v1/streams/{stream}:trim", {"before": "tail"})
+    client.call("PATCH", f"/v1/streams/{stream}", {"table": True})
+    client.append(stream, {"n": 1}, key="a")
+    assert client.get_row(stream, "a", fresh=True) == {"n": 1}
+    assert list(client.rows(stream)) == [("a", {"n": 1})]
+    events = iter(client.follow_view(stream))
+    assert [next(events).kind for _ in range(3)] == ["snapshot", "row", "ready"]
+    assert ["had been trimmed" in message for message in caplog.messages] == [True] * 3
+    client.append(stream, {"_ab_cdc_deleted_at": "2026-01-01T00:00:00Z"}, key="a")
+    assert next(events)[:3] == ("row", "a", None)
+    assert client.create_stream(f"{stream}.table", table=True)["table"] is True
+
+
 def test_a_token_has_a_query_limit_and_its_resources_are_listed(own):
     own.create("s")
     with millrace.Client(own.url) as client:

@@ -344,3 +344,19 @@ test("a live view reports a pause and a deletion, and is connected only while it
   await reaches("failed", 2);
   assert.ok(copy.getSnapshot().error instanceof millrace.NotFound);
 });
+
+test("a live view follows a table, and passes on its warnings", async t => {
+  assert.equal((await admin.createStream("declared", { table: true })).table, true);
+  const table = await newStream();
+  await admin.append(table, { n: 0 }, { key: "trimmed" });
+  await admin.call("POST", `/v1/streams/${table}:trim`, { before: "tail" });
+  await admin.call("PATCH", `/v1/streams/${table}`, { table: true });
+  const warnings = [];
+  const copy = liveView(() => admin.createTicket({ view: table }), { onWarning: text => warnings.push(text) });
+  t.after(copy.subscribe(() => {}));
+  await admin.append(table, { n: 1 }, { key: "a" });
+  await eventually(() => assert.deepEqual([...copy.getSnapshot().rows], [["a", { n: 1 }]]));
+  await admin.append(table, { _ab_cdc_deleted_at: "2026-01-01T00:00:00Z" }, { key: "a" });
+  await eventually(() => assert.equal(copy.getSnapshot().rows.size, 0));
+  assert.equal(warnings.filter(text => text.includes("had been trimmed")).length, 1);
+});

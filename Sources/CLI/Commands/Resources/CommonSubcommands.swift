@@ -121,6 +121,11 @@ struct ShowCommand<K: ResourceKind>: ClientCommand {
     let result = try client.send(ClientRequest("GET", ClientRequest.path(K.collection, name)))
     let original = try client.parsed(result)
     var resource = original.merging(adding: try K.details(of: name, client))
+    if K.self == StreamKind.self, original["table"] == true {
+      let status = try client.json(
+        ClientRequest("GET", ClientRequest.path("streams", name, "table")))
+      resource = resource.merging(adding: status.asObject ?? [:])
+    }
     let isSummary = Terminal.output.isTerminal && !all && !response.json
     if isSummary || response.json { resource = try K.addingStatistics(to: resource, client) }
     if isSummary {

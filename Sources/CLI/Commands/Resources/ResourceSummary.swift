@@ -4,7 +4,7 @@ import Wire
 /// Omits only empty fields, zero counters and known internals, so a field that a newer server adds is shown.
 enum ResourceSummary {
   private static let leading = [
-    "health", "state", "last_error", "warnings", "lag", "records", "bytes",
+    "health", "state", "last_error", "warnings", "table", "rows", "lag", "records", "bytes",
   ]
   private static let acronyms: Set<Substring> = ["id", "sql", "tls", "ttl", "url"]
   private static let hidden: Set = [
@@ -28,6 +28,11 @@ enum ResourceSummary {
     switch value {
     case .object(let object) where !["labels", "config", "delivery.headers"].contains(path):
       return object.flatMap { rows($0.value, "\(path).\($0.name)") }
+    case .array(let columns) where path == "columns" && columns.first?["name"] != nil:
+      let lines = columns.map {
+        "\($0["name"]?.displayText ?? "") \($0["type"]?.displayText ?? "")"
+      }
+      return rows(.string(lines.joined(separator: "\n")), path)
     case .array(let elements) where elements.contains { $0.asObject != nil }:
       return elements.enumerated().flatMap { rows($0.element, "\(path).\($0.offset + 1)") }
     default:
@@ -54,7 +59,7 @@ enum ResourceSummary {
     let isCounter =
       path.contains("counts.") || path.contains("records_") || path.contains("_records")
     if isCounter, count == 0 { return "" }
-    let isCount = isCounter || ["lag", "records", "state_rows"].contains(path)
+    let isCount = isCounter || ["lag", "records", "rows", "state_rows"].contains(path)
     return isCount ? Readable.number(count) : value.displayText
   }
 }

@@ -7,6 +7,7 @@ struct StreamsCommand: ParsableCommand {
     commandName: "streams", abstract: "Create, list, change, copy and delete streams.",
     discussion: """
         millrace streams create orders --shards 4 --keep 30d
+        millrace streams create prices --table
         millrace streams list
         millrace streams change orders --keep none
         millrace streams trim orders --before 30d
@@ -50,12 +51,19 @@ struct StreamFlags: ParsableArguments {
       "Label to set. Use NAME= with `change` to remove a label. Can be repeated.",
       valueName: "NAME=VALUE"))
   var label: [NameValue] = []
+  @Flag(
+    help: """
+      Make the stream a table, which keeps the latest record of each key as a row, whatever its \
+      retention is. Cannot be undone.
+      """)
+  var table = false
   @OptionGroup var expiry: ExpiryOptions
   @OptionGroup var extra: SettingOptions
 
   func body(_ more: JSONObject = [:], isChange: Bool) throws(CommandError) -> JSONValue {
     var fields = more
     expiry.add(to: &fields)
+    if table { fields["table"] = true }
     var retention = JSONObject()
     if let keep { retention["age"] = .some(keep == "none" ? .null : DurationArgument.json(keep)) }
     if let keepBytes {

@@ -94,6 +94,7 @@ struct StreamsList: ClientCommand {
           Column("LAST RECORD", "stats.last_record_at"),
         ]
       }
+      if items.contains(where: { $0["table"] == true }) { columns.append(Column("TABLE", "table")) }
       var table = Table(columns.map(\.title))
       for item in items { table.add(columns.map { $0.cell(item) }) }
       table.write()

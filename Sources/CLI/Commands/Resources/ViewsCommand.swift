@@ -59,18 +59,13 @@ struct RowReading: ParsableArguments {
 
   var query: [(name: String, value: String)] { fresh ? [("fresh", "true")] : [] }
 
-  /// Warns if the response has rows that no longer follow the view's input.
-  static func warnIfStale(_ response: Response, of name: String) -> Bool {
-    let warnings =
-      (try? JSONValue.parse(response["millrace-warnings"] ?? "[]"))?.asArray?.compactMap(\.asString)
-      ?? []
-    for warning in warnings { Messages.warning(warning) }
-    guard let state = response["millrace-view-state"] else { return false }
-    Messages.warning(
+  /// Returns the reasons why the rows in a response may be stale or incomplete.
+  static func warnings(in response: Response, of name: String) -> [String] {
+    guard let state = response["millrace-view-state"] else { return response.warnings }
+    return response.warnings + [
       "the rows may be out of date, because the view's state is \(state); see `millrace views "
         + "show \(name)`"
-    )
-    return true
+    ]
   }
 
   /// Prints the rows at `path` and their changes, and reconnects without a gap, until the view is deleted.
@@ -78,6 +73,7 @@ struct RowReading: ParsableArguments {
     let client = Client(try serverOptions.server())
     var lastID: String?
     var hasSnapshot = false
+    var status = LiveStatus()
     var retryPolicy = RetryPolicy(RetryPolicy.forever)
     while true {
       var request = ClientRequest(
@@ -101,12 +97,7 @@ struct RowReading: ParsableArguments {
             hasSnapshot = true
           case "problem":
             problem = Response(status: ServerProblem(event: data).status, body: Array(data.bytes))
-          case "status":
-            if let message = data["message"]?.text {
-              Messages.warning(message)
-            } else {
-              Messages.notice("the view is running again")
-            }
+          case "status": status.report(data)
           case "end": isDeleted = true
           default: break
           }
@@ -132,12 +123,31 @@ struct RowReading: ParsableArguments {
   }
 }
 
+/// Prints what the `status` events of a live read change.
+private struct LiveStatus {
+  private var isStopped = false
+  private var warnings: [String] = []
+
+  mutating func report(_ event: JSONSlice) {
+    let message = event["message"]?.text
+    let current = (event["warnings"]?.elements ?? []).map(\.text)
+    if let message {
+      Messages.warning(message)
+    } else if isStopped {
+      Messages.notice("the view is running again")
+    }
+    for warning in current where !warnings.contains(warning) { Messages.warning(warning) }
+    if current.isEmpty, !warnings.isEmpty { Messages.notice("the warnings no longer apply") }
+    (isStopped, warnings) = (message != nil, current)
+  }
+}
+
 struct ViewsRows: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "rows", abstract: "Print the rows of a view, or follow their changes.",
+    commandName: "rows", abstract: "Print the rows of a view or table, or follow their changes.",
     discussion: "To filter or sort rows, use `millrace sql`.\n\n\(ExitCodes.help)")
 
-  @Argument(help: "Name of the view.") var name: String
+  @Argument(help: "Name of the view or table.") var name: String
   @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
   @OptionGroup var csv: CSVOptions
   @OptionGroup var reading: RowReading
@@ -148,39 +158,37 @@ struct ViewsRows: ClientCommand {
     let path = ClientRequest.path("views", name, "rows")
     if reading.follow { return try reading.follow(path) }
     let client = Client(try reading.serverOptions.server())
-    var printer = RowPrinter(format ?? (Terminal.output.isTerminal ? .table : .json), csv: csv)
+    var printer = RowPagePrinter(format ?? (Terminal.output.isTerminal ? .table : .json), csv: csv)
     var query = reading.query
-    var hasRows = false
-    var hasWarned = false
+    var warned: Set<String> = []
     repeat {
       let response = try client.send(
         ClientRequest("GET", path, query: query + [("page_size", "1000")]))
-      hasWarned = hasWarned || RowReading.warnIfStale(response, of: name)
+      for warning in RowReading.warnings(in: response, of: name)
+      where warned.insert(warning).inserted {
+        Messages.warning(warning)
+      }
       let page = JSONSlice(response.body)
       guard let items = page["items"]?.elements else {
         throw CommandError("the response from \(client.server.url) is not from a Millrace server")
       }
-      // Every row of a view has the same members in the same order.
-      let rows = items.compactMap { $0["value"]?.members }
-      if !hasRows, let first = rows.first {
-        printer.begin(columns: first.map { JSONSlice(JSONValue.string($0.name).text().utf8) })
-        hasRows = true
-      }
-      if !rows.isEmpty { printer.add(rows: rows.map { $0.map(\.value) }) }
+      try printer.add(items.compactMap { $0["value"] })
       let token = page["next_page_token"]?.text ?? ""
       query = token.isEmpty ? [] : [("page_token", token)]
     } while !query.isEmpty
-    if hasRows { printer.finish() } else { Terminal.error.write("The view has no rows.\n") }
+    printer.finish()
   }
 }
 
 struct ViewsGet: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "get", abstract: "Print one row of a view as JSON, or follow its changes.",
+    commandName: "get",
+    abstract: "Print one row of a view or table as JSON, or follow its changes.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "Name of the view.") var name: String
-  @Argument(help: "The value of the GROUP BY term, or a JSON array if there are several.")
+  @Argument(help: "Name of the view or table.") var name: String
+  @Argument(
+    help: "The record key in a table. In a view, the GROUP BY value, or a JSON array of several.")
   var key: String
   @OptionGroup var format: JSONOnlyOptions
   @OptionGroup var reading: RowReading
@@ -192,19 +200,14 @@ struct ViewsGet: ClientCommand {
     let path = ClientRequest.path("views", name, "rows") + "/" + ClientRequest.escaped(segment)
     if reading.follow { return try reading.follow(path) }
     let client = Client(try reading.serverOptions.server())
-    let response = try client.send(ClientRequest("GET", path, query: reading.query))
-    _ = RowReading.warnIfStale(response, of: name)
-    Terminal.output.write(json: response.body)
-  }
-}
-
-extension JSONSlice {
-  fileprivate var members: [(name: String, value: JSONSlice)] {
-    var members: [(name: String, value: JSONSlice)] = []
-    forEachMember { name, value in
-      members.append((name, value))
-      return true
+    do throws(CommandError) {
+      let response = try client.send(ClientRequest("GET", path, query: reading.query))
+      for warning in RowReading.warnings(in: response, of: name) { Messages.warning(warning) }
+      Terminal.output.write(json: response.body)
+    } catch {
+      // A warning can explain why the row is missing.
+      for warning in error.problem?.warnings ?? [] { Messages.warning(warning) }
+      throw error
     }
-    return members
   }
 }

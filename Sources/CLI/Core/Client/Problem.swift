@@ -14,9 +14,11 @@ package struct ServerProblem: Sendable {
   var retryAfter: Duration?
   /// The complete response body.
   var document: JSONValue
+  package var warnings: [String]
 
   package init(_ response: Response) {
     status = response.status
+    warnings = response.warnings
     document = JSONValue.parsing(response.body) ?? .null
     code = document["code"]?.asString ?? ""
     detail =

@@ -63,6 +63,11 @@ package struct Response {
 
   package subscript(header: String) -> String? { headers.first { $0.name == header }?.value }
   package var isSuccess: Bool { (200...299).contains(status) }
+
+  /// The contents of the header `Millrace-Warnings`.
+  package var warnings: [String] {
+    (try? JSONValue.parse(self["millrace-warnings"] ?? "[]"))?.asArray?.compactMap(\.asString) ?? []
+  }
 }
 
 /// A request that got no response, or an incomplete one.

@@ -1,4 +1,4 @@
-%% @doc Manages continuous queries and views, and reads and follows the rows of views.
+%% @doc Manages continuous queries and views, and reads and follows the rows of views and tables.
 %%
 %% ```
 %% {ok, _} = millrace_views:ensure(here, {view, <<"spend">>},
@@ -77,7 +77,8 @@ delete(Client, Resource) -> call(Client, delete, Resource, [], none).
 staleness(Client, View) -> staleness(Client, View, #{}).
 
 %% @doc Like {@link staleness/2}. With `fresh', it waits like {@link row/4}, and the state is `<<"upstream">>' if a
-%% query or view that feeds this one has stopped.
+%% query or view that feeds this one has stopped. Even without `fresh', that is the state if a source that feeds it has
+%% stopped, or if its input had been trimmed when it began.
 -spec staleness(term(), binary(), #{fresh => boolean()}) ->
     {ok, current | {stale, binary()}} | {error, millrace:failure()}.
 staleness(Client, View, Options) ->
@@ -126,11 +127,31 @@ fold_rows(Client, View, Function, Acc, Options) ->
     term(), binary(), fun((event(), Acc) -> {ok | stop, Acc}), Acc, #{cursor => none | binary(), page => pos_integer()}
 ) -> {ok, Acc, none | binary()} | {error, millrace:failure(), Acc, none | binary()}.
 follow(Client, View, Function, Acc, Options) ->
-    case {millrace_options:check(follow, Options), Options} of
-        {{error, Failure}, _} -> {error, Failure, Acc, none};
-        {ok, #{cursor := Cursor}} when Cursor =/= none ->
+    case millrace_options:check(follow, Options) of
+        {error, Failure} -> {error, Failure, Acc, none};
+        ok ->
+            case call(Client, get, {stream, View}, [], none) of
+                {ok, #{<<"table">> := true}} -> copy(Client, View, for_table(Function), Acc, Options);
+                {error, #{code := Code} = Failure} when Code =/= stream_not_found ->
+                    {error, Failure, Acc, maps:get(cursor, Options, none)};
+                _ -> copy(Client, View, Function, Acc, Options)
+            end
+    end.
+
+%% A table ignores records that have no key or are not JSON, and a record with a delete marker removes its row.
+for_table(Function) ->
+    fun
+        ({row, undefined, _}, Acc) -> {ok, Acc};
+        ({row, _, {bytes, _, _}}, Acc) -> {ok, Acc};
+        ({row, Key, #{<<"_ab_cdc_deleted_at">> := At}}, Acc) when At =/= null -> Function({row, Key, null}, Acc);
+        (Event, Acc) -> Function(Event, Acc)
+    end.
+
+copy(Client, View, Function, Acc, Options) ->
+    case Options of
+        #{cursor := Cursor} when Cursor =/= none ->
             changes(Client, View, Function, Acc, maps:with([cursor, page], Options));
-        {ok, _} ->
+        _ ->
             case snapshot(Client, View, Function, Acc, Options) of
                 {ok, Result, Cursor} ->
                     changes(Client, View, Function, Result, (maps:with([page], Options))#{cursor => Cursor});
@@ -155,7 +176,7 @@ changes(Client, View, Function, Acc, Options) ->
                 {stop, Result} -> {ok, Result, Cursor}
             end;
         {error, #{code := trimmed}, {_, Result}, _} ->
-            follow(Client, View, Function, Result, maps:with([page], Options));
+            copy(Client, View, Function, Result, maps:with([page], Options));
         {error, Failure, {_, Result}, Cursor} -> {error, Failure, Result, Resumable(Cursor)}
     end.
 
@@ -167,7 +188,9 @@ snapshot(Client, View, Function, Acc, Options) ->
 
 pages(Read, Query, First, Function, Acc) ->
     case Read(Query) of
-        {ok, #{<<"items">> := Items, <<"next_page_token">> := Token, <<"cursor">> := Cursor}} ->
+        {ok, #{<<"items">> := Items, <<"next_page_token">> := Token, <<"cursor">> := Cursor} = Page} ->
+            [logger:warning("millrace: ~ts", [Warning], #{application => millrace})
+             || First =:= none, Warning <- maps:get(<<"warnings">>, Page, [])],
             Rows = [{row, Key, Value} || #{<<"key">> := Key, <<"value">> := Value} <- Items],
             {Events, Start} = case First of
                 none -> {[snapshot | Rows], Cursor};
@@ -196,6 +219,7 @@ checked(Kind, Options, Proceed) ->
         Error -> Error
     end.
 
+collection(stream) -> <<"/v1/streams">>;
 collection(query) -> <<"/v1/queries">>;
 collection(view) -> <<"/v1/views">>.
 

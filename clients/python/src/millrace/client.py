@@ -424,9 +424,10 @@ class AsyncClient:
         await self._delete(f"/v1/views/{name(view)}{'?force=true' if force else ''}")
 
     async def get_row(self, view: str, key: Any, *, fresh: bool = False) -> dict[str, Any] | None:
-        """Returns one row of a view, or None if there is no such row.
+        """Returns one row of a view or table, or None if there is no such row.
 
-        Like `rows`, this method logs a warning if it returns rows of a view that is not running.
+        Like `rows`, this method logs a warning if it returns rows of a view that is not running, or whose
+        input is stale or incomplete.
 
         Args:
             key: The `key` of a row, its `GROUP BY` value, or a tuple of several. Without `GROUP BY`, pass `()`.
@@ -442,8 +443,8 @@ class AsyncClient:
                 raise
             return None
         self._stale_views.report(view, response.headers.get("Millrace-View-State"))
-        if fresh:
-            self._stale_views.report_upstream(view, json.loads(response.headers.get("Millrace-Warnings") or "[]"))
+        warnings = json.loads(response.headers.get("Millrace-Warnings") or "[]")
+        self._stale_views.report_upstream(view, warnings, fresh=fresh)
         row: dict[str, Any] = self._transport.loads(response.body)
         return row
 
@@ -455,8 +456,8 @@ class AsyncClient:
         check_integer("page", page, 1, 1000)
         is_first = True
         async for document in views.pages(self._transport, f"/v1/views/{name(view)}", page=page, fresh=fresh):
-            if fresh and is_first:
-                self._stale_views.report_upstream(view, document.get("warnings", []))
+            if is_first:
+                self._stale_views.report_upstream(view, document.get("warnings", []), fresh=fresh)
             is_first = False
             self._stale_views.report(view, document.get("view_state"))
             for item in document["items"]:
@@ -477,7 +478,7 @@ class AsyncClient:
     async def create_stream(self, stream: str, **settings: Any) -> dict[str, Any]:
         """Creates a stream. Also succeeds if the stream already exists with the same settings.
 
-        `settings` are the fields of the HTTP API, such as `shards=4`, `idle_ttl="1h"` or `retention={"age": "90d"}`.
+        `settings` are the fields of the HTTP API, such as `shards=4`, `table=True` or `retention={"age": "90d"}`.
         """
         return await self._put("streams", stream, settings)
 

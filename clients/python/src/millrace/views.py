@@ -1,4 +1,4 @@
-"""Follows a view: its current rows, and then its changes."""
+"""Follows a view or table: its current rows, and then its changes."""
 
 from __future__ import annotations
 
@@ -6,12 +6,13 @@ import logging
 import urllib.parse
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from .errors import Trimmed
+from .errors import NotFound, Trimmed
 from .reader import Reader
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
+    from .records import Record
     from .transport import Transport
 
 logger = logging.getLogger("millrace")
@@ -56,7 +57,7 @@ class StaleViews:
 
     def __init__(self) -> None:
         self._states: dict[str, str] = {}
-        self._upstream_warnings: dict[str, list[str]] = {}
+        self._upstream_warnings: dict[tuple[str, bool], list[str]] = {}
 
     def report(self, view: str, state: str | None) -> None:
         """`state` is None if the view is running."""
@@ -66,13 +67,13 @@ class StaleViews:
             self._states[view] = state
             logger.warning("the view %s has the state %s, so its rows may be stale", view, state)
 
-    def report_upstream(self, view: str, warnings: list[str]) -> None:
-        """Logs the warnings of a fresh read, unless the previous fresh read had the same ones."""
-        if self._upstream_warnings.pop(view, []) != warnings:
+    def report_upstream(self, view: str, warnings: list[str], *, fresh: bool) -> None:
+        """Logs the warnings of a read, unless the previous one had the same. Fresh reads can have additional ones."""
+        if self._upstream_warnings.pop((view, fresh), []) != warnings:
             for warning in warnings:
                 logger.warning("%s", warning)
         if warnings:
-            self._upstream_warnings[view] = warnings
+            self._upstream_warnings[view, fresh] = warnings
 
 
 async def pages(transport: Transport, path: str, *, page: int, fresh: bool) -> AsyncIterator[dict[str, Any]]:
@@ -86,6 +87,24 @@ async def pages(transport: Transport, path: str, *, page: int, fresh: bool) -> A
         query = {"page_size": page, "page_token": document["next_page_token"]}
 
 
+async def is_table(transport: Transport, name: str) -> bool:
+    try:
+        response = await transport.call("GET", f"/v1/streams/{urllib.parse.quote(name, safe='')}")
+    except NotFound:
+        return False
+    return bool(transport.loads(response.body).get("table"))
+
+
+def change(record: Record, cursor: str | None, *, in_table: bool) -> ViewEvent | None:
+    """A table ignores records that have no key or are not JSON, and a record with a delete marker removes its row."""
+    value = record.value
+    if in_table and (record.key is None or isinstance(value, bytes)):
+        return None
+    if in_table and isinstance(value, dict) and value.get("_ab_cdc_deleted_at") is not None:
+        value = None
+    return ViewEvent("row", str(record.key), value, cursor)
+
+
 async def follow(transport: Transport, view: str, path: str, cursor: str | None, page: int) -> AsyncIterator[ViewEvent]:
     """Pages are read at different moments. Replaying the changes since the first page makes the copy consistent."""
 
@@ -94,22 +113,28 @@ async def follow(transport: Transport, view: str, path: str, cursor: str | None,
             transport, view, from_="tail", cursor=start, shard=None, key=None, follow=is_live, skip_gaps=False,
             page=page)
 
+    in_table = await is_table(transport, view)
     while True:
         if cursor is None:
             async for document in pages(transport, path, page=page, fresh=False):
                 if cursor is None:
                     cursor = document["cursor"]
                     StaleViews().report(view, document.get("view_state"))
+                    StaleViews().report_upstream(view, document.get("warnings", []), fresh=False)
                     yield ViewEvent("snapshot")
                 for item in document["items"]:
                     yield ViewEvent("row", item["key"], item["value"])
         try:
             reader = changes(cursor, is_live=False)
             async for record in reader:
-                yield ViewEvent("row", str(record.key), record.value)
+                event = change(record, None, in_table=in_table)
+                if event:
+                    yield event
             yield ViewEvent("ready", cursor=reader.cursor)
             reader = changes(reader.cursor, is_live=True)
             async for record in reader:
-                yield ViewEvent("row", str(record.key), record.value, reader.cursor)
+                event = change(record, reader.cursor, in_table=in_table)
+                if event:
+                    yield event
         except Trimmed:
             cursor = None

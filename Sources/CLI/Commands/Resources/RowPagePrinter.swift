@@ -1,0 +1,59 @@
+// Prints the pages of rows of a view or table.
+import Wire
+
+/// The rows of a table can have different fields, so cells are matched to columns by name. A value that is not an
+/// object is in the column `_value`.
+struct RowPagePrinter {
+  private let format: RowPrinter.Format
+  private var printer: RowPrinter
+  private var columns: [String] = []
+  private var hasRows = false
+
+  init(_ format: RowPrinter.Format, csv: CSVOptions) {
+    self.format = format
+    printer = RowPrinter(format, csv: csv)
+  }
+
+  /// - Throws: if a row has a field that the CSV header, which is already printed, lacks.
+  mutating func add(_ values: [JSONSlice]) throws(CommandError) {
+    guard !values.isEmpty else { return }
+    defer { hasRows = true }
+    if format == .json {
+      // In JSON, a line break can only be whitespace.
+      let lines = values.flatMap { $0.bytes.filter { $0 != 0x0a && $0 != 0x0d } + [0x0a] }
+      return Terminal.output.write(json: lines)
+    }
+    var known = Set(columns)
+    var added: [String] = []
+    let rows = values.map { value in
+      var cells: [String: JSONSlice] = [:]
+      let store = { (name: String, cell: JSONSlice) in
+        if known.insert(name).inserted { added.append(name) }
+        cells[name] = cell
+        return true
+      }
+      if value.bytes.first == UInt8(ascii: "{") {
+        value.forEachMember(store)
+      } else {
+        _ = store("_value", value)
+      }
+      return cells
+    }
+    if let name = added.first {
+      guard !hasRows || format == .table else {
+        throw CommandError(
+          "the output is incomplete, because a later row has the additional field \"\(name)\"",
+          hint: "Use --json, or select the columns with `millrace sql --csv`.")
+      }
+      if hasRows { printer.finish() }
+      columns += added
+      printer.begin(columns: columns.map { JSONSlice(JSONValue.string($0).text().utf8) })
+    }
+    let null = JSONSlice("null".utf8)
+    printer.add(rows: rows.map { cells in columns.map { cells[$0] ?? null } })
+  }
+
+  mutating func finish() {
+    if hasRows { printer.finish() } else { Terminal.error.write("The view has no rows.\n") }
+  }
+}

@@ -1,0 +1,142 @@
+"""`millrace capture` against real PostgreSQL and MariaDB servers, and tables in the other commands."""
+
+import json
+import urllib.parse
+
+import pytest
+
+from support.cli import Cli
+from support.connectors import ConnectorServer
+from support.polling import until
+
+pytestmark = pytest.mark.single
+
+
+@pytest.fixture
+def millrace(tmp_path):
+    with ConnectorServer(tmp_path / "server", kinds=("source-postgres", "source-mysql")) as running:
+        yield running
+
+
+def url_of(scheme, config, with_password=True):
+    password = ":" + urllib.parse.quote(config["password"], safe="") if with_password else ""
+    return f"{scheme}://{config['username']}{password}@{config['host']}:{config['port']}/{config['database']}"
+
+
+def names(server, collection):
+    return [item["name"] for item in server.get(f"/v1/{collection}").json["items"]]
+
+
+def rows(cli, *arguments):
+    return [json.loads(line) for line in cli.run("views", "rows", *arguments).output.splitlines()]
+
+
+def test_postgres_is_captured_followed_and_extended(millrace, postgres, tmp_path):
+    cli, database = Cli(tmp_path, millrace), postgres.create_database()
+    config = postgres.config(database)
+    url = url_of("postgresql", config, with_password=False) + "?sslmode=disable"
+    with postgres.connect(database) as connection:
+        connection.execute("""
+            CREATE TABLE orders (id int PRIMARY KEY, total numeric(8, 2));
+            INSERT INTO orders SELECT n, n FROM generate_series(1, 1500) n;
+            CREATE TABLE "_line items" (id int PRIMARY KEY);
+            CREATE TABLE keyless (id int);
+            CREATE SCHEMA old; CREATE TABLE old.orders (id int PRIMARY KEY); INSERT INTO old.orders VALUES (7)""")
+        first = cli.run("capture", url, "orders", variables={"PGPASSWORD": config["password"]})
+        assert first.output.splitlines()[1].split() == ["public.orders", "orders", "1,500"]
+        assert "millrace views rows orders --follow" in first.output
+        assert f"pg_drop_replication_slot('millrace_{database}')" in first.error
+        connection.execute("DELETE FROM orders WHERE id > 1")
+    until(lambda: [row["id"] for row in rows(cli, "orders")], accept=lambda ids: ids == [1])
+
+    # Later runs use the stored password.
+    second = cli.run("capture", url, "--schema", "public", "--schema", "old", "--json")
+    result = json.loads(second.output)
+    assert {table["stream"]: (table["added"], table["rows"]) for table in result["tables"]} == {
+        "orders": (False, "1"), "t_line_items": (True, "0"), "old_orders": (True, "1")}
+    assert [table["name"] for table in result["skipped"]] == ["keyless"] and result["complete"]
+    assert "public.keyless is not captured" in second.error
+    assert names(millrace, "connectors") == [database]
+    cli.run("connectors", "pause", database)
+    assert "is paused" in cli.run("capture", url, "old.orders", code=1).error
+
+
+def test_mariadb_is_captured_only_if_every_check_passes(millrace, mysql, tmp_path):
+    cli, database = Cli(tmp_path, millrace), mysql.create_database()
+    config = mysql.config(database)
+    url = url_of("mariadb", config) + "?ssl-mode=DISABLED"
+    mysql.execute(database, "CREATE TABLE `a b` (id int PRIMARY KEY)", "CREATE TABLE a_b (id int PRIMARY KEY)",
+                  "CREATE TABLE keyless (id int)", "INSERT INTO a_b VALUES (1), (2)")
+    millrace.create("plain")
+    millrace.create("used", {"table": True})
+    cli.run("append", "used", "--key", ".id", given='{"id":9}\n')
+
+    mysql.execute(None, "SET GLOBAL binlog_row_image = MINIMAL")
+    assert "binlog_row_image" in cli.run("capture", url, code=1).error
+    mysql.execute(None, "SET GLOBAL binlog_row_image = FULL")
+    for tables, text in [
+        ([], 'would both use the stream "a_b"'), (["a_b", "keyless"], "no primary key"),
+        (["a b", "a_b=plain"], "is not a table"), (["a b", "a_b=used"], "--replace"),
+    ]:
+        failed = cli.run("capture", url, *tables, code=1)
+        assert text in failed.error and "s3cret" not in failed.error
+    assert (names(millrace, "streams"), names(millrace, "connectors")) == (["plain", "used"], [])
+
+    (tmp_path / "password").write_text(config["password"] + "\n", encoding="utf-8")
+    url = url_of("mysql", config, with_password=False)
+    started = cli.run("capture", url, "a_b=used", "--replace", "--password-file", "password", "--no-wait", "--json")
+    assert json.loads(started.output)["complete"] is False
+    result = json.loads(cli.run("capture", url, "--prefix", "shop.", "--json").output)
+    assert sorted(table["stream"] for table in result["tables"]) == ["shop.a_b", "used"]
+    until(lambda: [row["id"] for row in rows(cli, "used")], accept=lambda ids: ids == [1, 2])
+    assert "--name" in cli.run("capture", url + "_other", "--name", database, code=1).error
+
+
+def test_a_failure_of_the_source_is_shown_and_the_next_run_continues(millrace, postgres, tmp_path):
+    cli, database = Cli(tmp_path, millrace), postgres.create_database()
+    url = url_of("postgres", {**postgres.config(database), "username": database, "password": "p@ss:/?#%"})
+    with postgres.connect(database) as connection:
+        connection.execute(f"""
+            CREATE ROLE {database} LOGIN REPLICATION PASSWORD 'p@ss:/?#%';
+            CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1); GRANT SELECT ON t TO {database}""")
+        assert "CREATE PUBLICATION" in cli.run("capture", url, code=1).error
+        connection.execute("CREATE PUBLICATION millrace FOR TABLE t")
+    assert "copied public.t, 1 row" in cli.run("capture", url).error
+
+
+def test_mistakes_are_explained_without_the_password(server, tmp_path):
+    cli = Cli(tmp_path, server)
+    for url in ["oracle://u:hunter2@127.0.0.1/d", "postgres://u:hunter2/x@127.0.0.1/d", "postgres://u:hunter2/d",
+                "postgres://u:hunter2%@127.0.0.1/d", "mysql://u:hunter2@127.0.0.1", "mysql://u@127.0.0.1/d?hunter2"]:
+        failed = cli.run("capture", url, code=64)
+        assert "the database URL" in failed.error and "hunter2" not in failed.error
+    # This server has no connector types, so it connects to nothing.
+    assert "millrace connectors install source-mysql" in cli.run("capture", "mysql://u@127.0.0.1/d", code=3).error
+
+
+def test_the_stream_and_view_commands_work_on_a_table(server, tmp_path, name):
+    cli = Cli(tmp_path, server)
+    assert json.loads(cli.run("streams", "create", f"{name}.new", "--table", "--json").output)["table"] is True
+    cli.run("append", name, "--create", "--key", ".id", given='{"id":"trimmed"}\n')
+    cli.run("streams", "trim", name, "--before", "tail")
+    cli.run("streams", "change", name, "--table")
+    values = {"a": {"x": 1, "y": 2}, "b": {"z": 3, "x": 4}, "c": 5}
+    for key, value in values.items():
+        server.request("POST", f"/v1/streams/{name}/records", json.dumps(value, indent=1).encode(),
+                       headers={"Record-Key": key, "Content-Type": "application/json"})
+    assert rows(cli, name, "--fresh") == list(values.values())
+    listed = cli.run("views", "rows", name, "--csv")
+    assert listed.output.splitlines() == ["x,y,z,_value", "1,2,,", "4,,3,", ",,,5"]
+    assert listed.error.count("had been trimmed") == 1
+    assert "had been trimmed" in cli.run("views", "get", name, "trimmed", code=3).error
+    shown = json.loads(cli.run("streams", "show", name, "--json").output)
+    assert (shown["table"], shown["rows"], shown["state"], len(shown["warnings"])) == (True, "3", "running", 1)
+    title, *lines = cli.run("streams", "list", "--prefix", name).output.splitlines()
+    assert title.endswith("TABLE") and lines[0].endswith("yes")
+    follower = cli.terminal("views", "rows", name, "--follow")
+    try:
+        text = follower.read(until='"key":"c"')
+        assert "had been trimmed" in text and "running again" not in text
+    finally:
+        follower.process.kill()
+        follower.process.wait()
