@@ -48,6 +48,9 @@ def test_postgres_is_captured_followed_and_extended(millrace, postgres, tmp_path
         assert f"pg_drop_replication_slot('millrace_{database}')" in first.error
         connection.execute("DELETE FROM orders WHERE id > 1")
     until(lambda: [row["id"] for row in rows(cli, "orders")], accept=lambda ids: ids == [1])
+    summary = cli.terminal("streams", "show", "orders")
+    text = summary.read()
+    assert summary.process.wait() == 0 and "Columns" in text and "id integer" in text and "Rows" in text, text
 
     # Later runs use the stored password.
     second = cli.run("capture", url, "--schema", "public", "--schema", "old", "--json")

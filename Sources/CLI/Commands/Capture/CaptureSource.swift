@@ -23,6 +23,7 @@ struct CaptureSource {
     if let response = try find(ClientRequest.path("connectors", name)) {
       let connector = try client.parsed(response)
       try requireSameDatabase(connector)
+      try Self.requireNotPaused(connector)
       (existing, entityTag, base) = (connector, response["etag"], connector["config"] ?? [:])
     } else if url.system == .postgres {
       let suffix = name.lowercased().map { $0.isLetter || $0.isNumber ? String($0) : "_" }.joined()
@@ -44,6 +45,14 @@ struct CaptureSource {
   var routes: [JSONValue] { existing?["streams"]?.asArray ?? [] }
 
   var slot: String? { url.system == .postgres ? Self.slot(in: config) : nil }
+
+  static func requireNotPaused(_ connector: JSONValue) throws(CommandError) {
+    guard connector["desired_state"] == "paused", let name = connector["name"]?.asString else {
+      return
+    }
+    throw CommandError(
+      "the source \"\(name)\" is paused", hint: "Run `millrace connectors resume \(name)`.")
+  }
 
   /// Runs the source's check, and returns its warnings about individual tables.
   func check() throws(CommandError) -> String? {

@@ -4,6 +4,8 @@ import Wire
 struct SnapshotWatcher {
   /// The source keeps retrying after the command has given up.
   private static let failuresMax = 5
+  /// A source that was restarted after a failure must run for this long, because its tables may already be complete.
+  private static let recoveryTime = Duration.seconds(3)
 
   private let client: Client
   private let source: String
@@ -12,6 +14,7 @@ struct SnapshotWatcher {
   /// The time of the source's last error that needs no further report.
   private var lastErrorAt: JSONValue?
   private var failures = 0
+  private let runningTimeMin: Duration
   /// The latest status of each table, by stream.
   private(set) var statuses: [String: JSONValue] = [:]
 
@@ -20,6 +23,8 @@ struct SnapshotWatcher {
     self.source = source.name
     self.tables = tables
     lastErrorAt = source.existing?.at("last_error.at")
+    let state = source.existing?["state"]
+    runningTimeMin = state == "failed" || state == "backoff" ? Self.recoveryTime : .zero
   }
 
   /// - Throws: if the source is paused or fails, or if a table cannot store its rows.
@@ -28,10 +33,11 @@ struct SnapshotWatcher {
     defer { line.clear() }
     let start = Clock.now
     var pending = tables
+    var runningSince: Duration?
     while true {
-      try checkSource()
+      runningSince = try checkSource() ? runningSince ?? Clock.now : nil
       pending = try poll(pending)
-      if pending.isEmpty { return }
+      if pending.isEmpty, let runningSince, Clock.now - runningSince >= runningTimeMin { return }
       let rows = statuses.values.reduce(0) { $0 + ($1["rows"]?.asCount ?? 0) }
       line.show(
         "Copied \(tables.count - pending.count) of \(Readable.count(tables.count, "table")), "
@@ -83,14 +89,12 @@ struct SnapshotWatcher {
     return try client.sendConcurrently([request])[0] != nil
   }
 
-  private mutating func checkSource() throws(CommandError) {
+  /// Reports a new error of the source, and returns whether the source is working.
+  private mutating func checkSource() throws(CommandError) -> Bool {
     let connector = try client.json(ClientRequest("GET", ClientRequest.path("connectors", source)))
-    guard connector["desired_state"] != "paused" else {
-      throw CommandError(
-        "the source \"\(source)\" is paused", hint: "Run `millrace connectors resume \(source)`.")
-    }
+    try CaptureSource.requireNotPaused(connector)
     guard let error = connector["last_error"], !error.isNull, error["at"] != lastErrorAt else {
-      return
+      return connector["state"] == "running" || connector["state"] == "completed"
     }
     lastErrorAt = error["at"]
     failures += 1
@@ -103,5 +107,6 @@ struct SnapshotWatcher {
     }
     line.clear()
     Messages.warning("the source is retrying after an error: \(message)")
+    return false
   }
 }
