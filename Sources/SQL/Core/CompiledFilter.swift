@@ -102,7 +102,7 @@ private final class FilterStage {
     let text = try SQLText(filter: expression, in: clause)
     self.clause = clause
     statement = try CompiledStatement(
-      text, on: SQLConnection(isDeterministic: true), source: source, openStream: { _ in })
+      text, on: SQLConnection(isDeterministic: true), source: source)
     encoder = clause == .projection ? RowEncoder(projection: statement) : nil
   }
 

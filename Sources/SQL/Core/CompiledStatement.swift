@@ -10,6 +10,9 @@ final class CompiledStatement {
   private(set) var handle: OpaquePointer?
   /// The result columns of the statement as it was written.
   private(set) var resultColumns: [ResultColumn] = []
+  /// The scale of each sum of decimals, by the position of its function's name among the tokens of `text.rewritten`.
+  private(set) var scalesOfSums: [Int: Int] = [:]
+  private var declaredColumns = DeclaredColumns()
   private var schema: SchemaDiscovery
   private var tables: [RecordTable] = []
   private let parameterKinds: [String: ValueKind]
@@ -23,11 +26,11 @@ final class CompiledStatement {
 
   /// - Parameters:
   ///   - presence: Set for an ad-hoc statement, whose names are bound by the fields that its streams have.
-  ///   - openStream: Authorizes each stream that the text names.
+  ///   - openStream: Authorizes each stream that the text names, and returns its declared columns.
   init(
     _ text: SQLText, on connection: SQLConnection, source: any TableSource,
     parameterKinds: [String: ValueKind] = [:], presence: (any FieldPresence)? = nil,
-    openStream: (String) throws(SQLError) -> Void
+    openStream: (String) throws(SQLError) -> [DeclaredColumn] = { _ in [] }
   ) throws(SQLError) {
     var text = text
     try text.checkTableFunctions()
@@ -83,7 +86,8 @@ final class CompiledStatement {
       ResultColumn(internalName: schema.text.withoutQualifiers($0.internalName), field: $0.field)
     }
     let sql = String(decoding: schema.text.rewritten, as: UTF8.self)
-    try replace(&handle, withRewriteOf: sql, isAdHoc: presence != nil)
+    let rewriter = try replace(&handle, withRewriteOf: sql, isAdHoc: presence != nil)
+    scalesOfSums = rewriter?.scalesOfSums ?? [:]
   }
 
   deinit { sqlite3_finalize(handle) }
@@ -92,21 +96,20 @@ final class CompiledStatement {
   /// - Parameters:
   ///   - statement: The prepared form of `sql`, which reads this statement's tables.
   ///   - columnKinds: The kinds of the columns that are not fields.
-  /// - Returns: The kinds of the result columns.
-  @discardableResult
+  /// - Returns: Nil if the statement exceeds the parser's limits.
   func replace(
     _ statement: inout OpaquePointer?, withRewriteOf sql: String,
     columnKinds: [String: ValueKind] = [:], isAdHoc: Bool = false
-  ) throws(SQLError) -> [ValueKind] {
+  ) throws(SQLError) -> StatementRewriter? {
     guard
       let rewriter = StatementRewriter(
-        sql, columns: columns, declared: parameterKinds.merging(columnKinds) { $1 },
-        isAdHoc: isAdHoc, on: connection)
+        sql, columns: columns, declaredColumns: declaredColumns,
+        declared: parameterKinds.merging(columnKinds) { $1 }, isAdHoc: isAdHoc, on: connection)
     else {
       connection.checks.notes.insert(StatementRewriter.uncheckedNote)
-      return []
+      return nil
     }
-    guard let rewritten = rewriter.rewrite() else { return rewriter.resultKinds }
+    guard let rewritten = rewriter.rewrite() else { return rewriter }
     var replacement: OpaquePointer?
     switch sqlite3_prepare_v2(connection.handle, rewritten, -1, &replacement, nil) {
     case SQLITE_OK:
@@ -115,7 +118,17 @@ final class CompiledStatement {
     case SQLITE_ERROR: connection.checks.notes.insert(StatementRewriter.uncheckedNote)
     case let status: throw connection.takeError(status: status)
     }
-    return rewriter.resultKinds
+    return rewriter
+  }
+
+  /// Returns the top-level fields that the statement names for a stream. A field counts for every stream if the text
+  /// does not show which one it belongs to.
+  func fields(of stream: String) -> [String] {
+    let joined = SyntaxTree(text.tokens)?.selects.flatMap(\.joinColumnTokens) ?? []
+    return columns.fields.map(\.name).filter { name in
+      connection.checks.streamsOfField[name]?.contains(stream) != false
+        || joined.contains { text.tokens[$0].text == name }
+    }
   }
 
   /// Returns whether the statement produced a row. After an error, it must be reset.
@@ -167,7 +180,7 @@ final class CompiledStatement {
       let name = columns.fields[index].name
       let types = plan.types(ofSlot: slot)
       var field = FieldObservations.Field()
-      field.occurred = !types.isEmpty
+      field.occurred = !types.isEmpty || declaredColumns[name, in: plan.stream] != nil
       if !field.occurred {
         field.similarName =
           likelyStrings.contains(name)
@@ -218,7 +231,8 @@ final class CompiledStatement {
   }
 
   private func addTable(
-    internalName: String, source: any TableSource, openStream: (String) throws(SQLError) -> Void
+    internalName: String, source: any TableSource,
+    openStream: (String) throws(SQLError) -> [DeclaredColumn]
   ) throws(SQLError) {
     let name = SQLText.restoringNames(in: internalName)
     let named = text.tokens.indices.filter { text.tokens[$0].text == name }
@@ -231,7 +245,7 @@ final class CompiledStatement {
       throw text.error("A statement can read at most \(Self.streamsMax) streams.", at: index)
     }
     do {
-      try openStream(name)
+      declaredColumns.add(try openStream(name), of: name)
     } catch var error {
       error.position = error.position ?? text.position(of: index)
       throw error

@@ -104,10 +104,10 @@ final class StatementRun {
     return statement
   }
 
-  private func open(_ stream: String) throws(SQLError) {
+  private func open(_ stream: String) throws(SQLError) -> [DeclaredColumn] {
     let outcome = opened[stream] ?? Result { () throws(SQLError) in try host.open(stream: stream) }
     opened[stream] = outcome
-    _ = try outcome.get()
+    return try outcome.get()
   }
 
   /// Writes the formats whose columns must be known before the first row.
@@ -120,6 +120,9 @@ final class StatementRun {
       try finishRow()
     }
     let held = layout.hasStar ? try discoverColumns(of: statement, encoder, &layout) : nil
+    if opened.count == 1, let declared = try opened.values.first?.get() {
+      layout.include(members: declared.map(\.name))
+    }
     try host.columns(layout.names)
     if isCSV {
       CSVLine.write(header: layout.names, escapesFormulas: request.format == .csv, into: &output)

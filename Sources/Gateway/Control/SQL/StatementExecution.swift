@@ -55,6 +55,7 @@ final class StatementExecution: SteppedProducer {
     self.request = request
     self.parsed = parsed
     source = StatementSource(request, fresh: parsed.fresh, preview: preview, export: export)
+    source.expectsChanges = parsed.statement.text.contains("_ab_cdc_deleted_at")
     self.preview = preview
     writer = ResultWriter(request, parsed.format)
     guard let export else { return }
@@ -78,7 +79,7 @@ final class StatementExecution: SteppedProducer {
     // Only this format reports its columns before it reads records.
     if onCompiled != nil { statement.format = .object }
     statement.client = request.access.holder
-    writer.earlyWarnings = { [source] in source.staleViewWarnings }
+    writer.earlyWarnings = { [source] in source.warnings }
     running = runner.run(statement, delegate: Relay(execution: confined))
     listen()
     exchange.onInputEnd = { [self] in
@@ -146,7 +147,7 @@ final class StatementExecution: SteppedProducer {
       close()
       writer.finish(
         source.totals,
-        warnings: parsed.warnings + source.staleViewWarnings
+        warnings: parsed.warnings + source.warnings
           + [source.trimWarning].compactMap { $0 }
           + (preview?.warnings ?? fields.warnings),
         elapsed: request.loop.gateway.clock.monotonic - request.arrivalTime)

@@ -24,7 +24,10 @@ final class StatementSource {
   private let export: ExportScans?
   private var scanned = ScanTotals()
   private var trimmedCount = 0
-  private(set) var staleViewWarnings: [String] = []
+  /// About views that do not follow their inputs, and about change records that are read as plain events.
+  private(set) var warnings: [String] = []
+  /// Whether the statement names the delete marker, and so handles change records itself.
+  var expectsChanges = false
 
   /// - Parameter fresh: Whether views first catch up with their inputs.
   init(
@@ -113,6 +116,7 @@ final class StatementSource {
         scanned.bytes += batch.chunk.byteCount
         request.loop.metrics.countRead(records: records)
         request.metered?.countScanned(batch.chunk.byteCount)
+        checkForChanges(in: batch, of: scan.stream)
       case .success(nil), .failure: close(scan.id)
       }
       reply(result)
@@ -121,7 +125,8 @@ final class StatementSource {
     if isAllowed, let table = rowTables[scan.stream] { return table.next(scan, reply: count) }
     // The worker is not trusted to scan only the streams that it has opened.
     guard isAllowed, let snapshot = snapshots[scan.stream] else {
-      let detail = "The token does not have the scope streams:read:\(scan.stream)."
+      let name = HistoryName.stream(of: scan.stream)
+      let detail = "The token does not have the scope streams:read:\(name)."
       return reply(.failure(Problem(.forbidden, detail)))
     }
     let pass = scans[scan.id] ?? StreamScan(scan, of: snapshot, on: request.loop.tails)
@@ -142,6 +147,23 @@ final class StatementSource {
     rowTables = [:]
   }
 
+  /// Examines only the first record of the batch.
+  private func checkForChanges(in batch: ScanBatch, of table: String) {
+    guard !expectsChanges, snapshots[table] != nil, !table.hasSuffix(HistoryName.suffix) else {
+      return
+    }
+    batch.chunk.forEachRecord(from: batch.range.lowerBound) { record in
+      guard record.deleteMarker != nil else { return false }
+      let warning =
+        "The stream \(table) has change records with _ab_cdc_deleted_at, so each update and delete "
+        + "counts as a new row. To read its current rows, declare it a table with PATCH "
+        + "/v1/streams/\(table) and {\"table\":true}. To read each change as an event, write "
+        + "\(table)\(HistoryName.suffix)."
+      if !warnings.contains(warning) { warnings.append(warning) }
+      return false
+    }
+  }
+
   private func fixTails(of table: String, _ reply: @escaping (OpenFailure?) -> Void) {
     let name = HistoryName.stream(of: table)
     guard let stream = request.engine.stream(named: name), !request.engine.hasExpired(stream) else {
@@ -150,7 +172,7 @@ final class StatementSource {
     do throws(Problem) {
       if table == name, let reader = try ViewReader(of: stream, request) {
         rowTables[name] = ViewTable(reader, fresh: fresh, time: request.loop.gateway.clock.now) {
-          [weak self] in self?.staleViewWarnings.append($0)
+          [weak self] in self?.warnings.append($0)
         }
         return reply(nil)
       }

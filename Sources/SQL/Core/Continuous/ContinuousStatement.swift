@@ -51,16 +51,18 @@ final class ContinuousStatement {
     let catalog = TableCatalog(definition, isOverTables: isOverTables)
     let bounds: [String: ValueKind] =
       definition.window == nil ? [:] : [":start": .instant, ":end": .instant]
-    compiled = try CompiledStatement(
+    let compiled = try CompiledStatement(
       text, on: SQLConnection(isDeterministic: true), source: catalog,
       parameterKinds: parameters.kinds(in: text.tokens).merging(bounds) { $1 },
-      openStream: { _ in })
+      openStream: { name in definition.declaredTables.first { $0.name == name }?.columns ?? [] })
+    self.compiled = compiled
     try parameters.bind(to: compiled, reserved: definition.window == nil ? [] : ["start", "end"])
     inputs = try Self.inputs(
       of: definition, text: text, tables: Set(catalog.tables.keys), isOverTables: isOverTables
     ).map { input in
       var input = input
       input.isTable = definition.tables.contains(input.table)
+      input.fields = compiled.fields(of: input.table)
       return input
     }
     tables = inputs.compactMap { catalog.tables[$0.table] }
@@ -143,7 +145,9 @@ final class ContinuousStatement {
       return .init(table: name, stream: HistoryName.stream(of: name), role: .source)
     }
       + definition.joins.map {
-        .init(table: $0.table, stream: $0.stream, role: $0.kind == .latest ? .latest : .interval)
+        .init(
+          table: $0.table, stream: HistoryName.stream(of: $0.stream),
+          role: $0.kind == .latest ? .latest : .interval)
       }
   }
 
@@ -235,7 +239,8 @@ final class DerivedStatement {
     let status = sqlite3_prepare_v2(connection.handle, sql, -1, &handle, nil)
     guard status != SQLITE_OK else {
       resultColumns = ResultColumn.all(of: handle)
-      resultKinds = try original.replace(&handle, withRewriteOf: sql, columnKinds: columnKinds)
+      let rewriter = try original.replace(&handle, withRewriteOf: sql, columnKinds: columnKinds)
+      resultKinds = rewriter?.resultKinds ?? []
       return
     }
     let error = connection.takeError(status: status)

@@ -72,7 +72,8 @@ struct SourceUse {
       throw text.error(
         "The statement sees one record of the source \(source) at a time, so it cannot join or "
           + "search that stream here. Give the other records a name in `join`, as in "
-          + "{\"other\":{\"stream\":\"\(source)\",\"latest\":true}}.", at: repeated)
+          + "{\"other\":{\"stream\":\"\(HistoryName.stream(of: source))\",\"latest\":true}}.",
+        at: repeated)
     }
     // The parentheses whose compound operators, ORDER BY and LIMIT apply to source records.
     var levels = Set<Int>()

@@ -6,7 +6,8 @@ enum FunctionCatalog {
   /// The functions that this module implements. Some replace those of SQLite.
   private static let own =
     JSONFunctions.all + TextFunctions.all + TimeFunctions.all + DateFunctions.all
-    + RegexFunctions.all + NumberFunctions.scalars + RewriteFunctions.all + ownAggregates
+    + RegexFunctions.all + NumberFunctions.scalars + RewriteFunctions.all + DecimalFunctions.all
+    + ownAggregates
   private static let ownAggregates = AggregateFunctions.all + NumberFunctions.aggregates
 
   private static let builtInScalars = StatementOutline.words(

@@ -65,6 +65,19 @@ struct ResultLayout {
     }
   }
 
+  /// Adds columns for members that no row needs to have, as far as `membersMax` allows.
+  mutating func include(members: [String]) {
+    for index in stars.indices {
+      guard var star = stars[index] else { continue }
+      for name in members.map({ Array($0.utf8) })
+      where star.positions[name] == nil && star.names.count < Self.membersMax {
+        star.positions[name] = star.names.count
+        star.names.append(name)
+      }
+      stars[index] = star
+    }
+  }
+
   /// Writes a row as a line of CSV or as a JSON array.
   mutating func write(
     _ row: RawBytes, as format: SQLStatement.RowFormat, into buffer: inout ByteBuffer

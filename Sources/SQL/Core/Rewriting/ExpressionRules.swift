@@ -70,7 +70,9 @@ extension StatementRewriter {
       if kinds[arguments[1]].isNumeric { probe.uses.insert(.number) }
       edits.replace(call.token, with: RewriteFunctions.arrayContains)
       edits.replace(call.range.upperBound, with: ", \(probe.index))")
-    case "sum", "avg", "total": expect(.summed, of: names.origin(of: first))
+    case "sum", "avg", "total":
+      expect(.summed, of: names.origin(of: first))
+      rewriteDecimalSum(call)
     case "min", "max":
       expect(.ordered, of: names.origin(of: first))
       // The collation must not spread to the expressions that use the result.
@@ -155,7 +157,7 @@ extension StatementRewriter {
 
   func isDecimal(_ expression: Expression) -> Bool {
     let inner = expression.withoutParentheses
-    if kinds[inner] == .decimal { return true }
+    if kinds[inner] == .decimal || decimals?[inner].isDecimal == true { return true }
     if inner.kind == .cast { return ["decimal", "number", "numeric"].contains(inner.name) }
     let keepsType =
       inner.kind == .call

@@ -246,7 +246,7 @@ extension StatementRewriter {
 
   /// Whether a statement of its own can compute the expression.
   private func isOfRecord(_ expression: Expression) -> Bool {
-    isPlain(expression) && !expression.contains { $0.kind == .parameter }
+    isPlain(expression) && !expression.contains { $0.kind == .parameter || isExactOperation($0) }
   }
 
   private func sql(_ range: ClosedRange<Int>) -> String {

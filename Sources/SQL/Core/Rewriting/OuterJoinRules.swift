@@ -1,8 +1,29 @@
-// Rewrites `RIGHT` and `FULL` joins with a subquery, which SQLite would scan once for each row of the left side.
+// Rewrites the `RIGHT` and `FULL` joins that SQLite would run slowly or wrongly.
 import Wire
 
 extension StatementRewriter {
-  /// Whether the statement has such a join of two sources, and no `*` that would show the rewrite.
+  /// Turns `json_each` on the right of such a join into a stored subquery. SQLite 3.40 would find no match in it.
+  func storeElements(joinedIn select: Select) {
+    for source in select.sources.dropFirst() where select.hasIrregularJoin {
+      guard case .function(let arguments) = source.kind, let table = qualifier(of: source),
+        case let words = tokens[..<source.range.lowerBound].suffix(3).map(\.syntax),
+        words.last == "join", words.contains("right") || words.contains("full")
+      else { continue }
+      let readsLeftSide = arguments.contains { argument in
+        argument.contains { $0.kind == .column && names.source(of: $0)?.select === select }
+      }
+      guard !readsLeftSide else {
+        checks.notes.insert(
+          "A RIGHT or FULL JOIN with the elements of a field of its left side has no defined "
+            + "result. Use JOIN or LEFT JOIN.")
+        continue
+      }
+      edits.wrap(source.range, "(SELECT \(table).* FROM", "LIMIT -1 OFFSET 0) AS \(table)")
+    }
+  }
+
+  /// Whether the statement has such a join with a subquery, which SQLite would scan once for each row of the left side.
+  /// It must have two sources, and no `*` that would show the rewrite.
   func needsLeftJoins(_ select: Select) -> Bool {
     guard select.hasIrregularJoin, select.sources.count == 2,
       names.subquery(of: select.sources[1]) != nil,

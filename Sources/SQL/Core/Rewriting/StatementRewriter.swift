@@ -14,6 +14,9 @@ final class StatementRewriter {
   let tree: SyntaxTree
   let names: NameResolver
   let kinds: ValueKinds
+  let declaredColumns: DeclaredColumns
+  /// Nil unless a stream has a decimal column.
+  let decimals: DecimalTypes?
   let connection: SQLConnection
   /// Whether the statement is ad hoc, so that it runs once and reads stored streams.
   let isAdHoc: Bool
@@ -28,6 +31,9 @@ final class StatementRewriter {
   var enlarged: Set<ObjectIdentifier> = []
   /// Whether a rule has added an aggregate that needs every row of its group.
   var hasAddedAggregate = false
+  /// The scale of each sum of decimals, by the token of its function's name.
+  var scalesOfSums: [Int: Int] = [:]
+  private(set) lazy var exactOperations = findExactOperations()
   /// How many sources read each subquery.
   private(set) lazy var readerCounts = Dictionary(
     tree.selects.flatMap(\.sources).compactMap { source in
@@ -39,8 +45,8 @@ final class StatementRewriter {
 
   /// Returns nil if the statement exceeds the parser's limits.
   init?(
-    _ sql: String, columns: TableColumns, declared: [String: ValueKind], isAdHoc: Bool,
-    on connection: SQLConnection
+    _ sql: String, columns: TableColumns, declaredColumns: DeclaredColumns,
+    declared: [String: ValueKind], isAdHoc: Bool, on connection: SQLConnection
   ) {
     text = Self.numberingParameters(of: SQLText(sql, in: .statement))
     guard let tree = SyntaxTree(text.tokens) else { return nil }
@@ -53,6 +59,8 @@ final class StatementRewriter {
         || fields[name]?.withheldFrom.contains(stream) == false
     }
     kinds = ValueKinds(names, declared: declared)
+    self.declaredColumns = declaredColumns
+    decimals = DecimalTypes(kinds, columns: declaredColumns)
     edits = TextEdits(text)
   }
 
@@ -69,8 +77,12 @@ final class StatementRewriter {
 
   var resultKinds: [ValueKind] {
     tree.root.selects[0].results.map { result in
-      result.expression.map { kinds[$0] == .number && isDecimal($0) ? .decimal : kinds[$0] }
-        ?? .unknown
+      guard let value = result.expression else { return .unknown }
+      if let type = decimals?[value] {
+        if type.isDecimal { return .decimal }
+        if type.scale == nil, kinds[value] == .number { return .floating }
+      }
+      return kinds[value] == .number && isDecimal(value) ? .decimal : kinds[value]
     }
   }
 
@@ -93,12 +105,14 @@ final class StatementRewriter {
     for select in selects {
       checkConditions(of: select)
       checkJoinColumns(of: select)
+      checkCase(of: select)
       for source in select.sources {
         if case .function(let arguments) = source.kind { watchPath(in: arguments) }
       }
       checkGrouping(of: select)
       indexJoins(of: select)
       rewriteOrder(of: select)
+      storeElements(joinedIn: select)
     }
     for query in tree.queries
     where materialized.contains(ObjectIdentifier(query)) && query.limits.isEmpty {
@@ -170,6 +184,7 @@ final class StatementRewriter {
       let cases = stride(from: 1, to: children.count - 1, by: 2).map { children[$0] }
       compare(children[0], with: cases, isOrdered: false)
     case .infix where expression.isComparison: rewriteComparison(expression)
+    case .infix where isExactOperation(expression): rewriteExactOperation(expression)
     case .infix: rewriteOperation(expression)
     default: break
     }

@@ -5,6 +5,8 @@ enum ValueKind {
   case unknown, null, number
   /// A `DECIMAL` that a view's group stores.
   case decimal
+  /// A quotient, an average or a similar number that a view's group stores.
+  case floating
   /// The result of a comparison or a logical operator.
   case predicate
   /// Milliseconds since 1970, and a difference between such times.
@@ -16,7 +18,9 @@ enum ValueKind {
   /// Any other text.
   case text
 
-  var isNumeric: Bool { [.number, .decimal, .predicate, .instant, .duration].contains(self) }
+  var isNumeric: Bool {
+    [.number, .decimal, .floating, .predicate, .instant, .duration].contains(self)
+  }
   var isText: Bool { [.plainText, .timeText, .text].contains(self) }
 
   init(text: String) {
@@ -143,6 +147,7 @@ final class ValueKinds {
       guard let argument = call.children.first?.withoutParentheses else { return .unknown }
       return self[argument] == .plainText && argument.name != "now" ? .duration : .instant
     case "now", "tumble": return .instant
+    case DecimalFunctions.fromUnits: return .number
     case _ where Self.numberFunctions.contains(call.name): return .number
     case _ where Self.timeTextFunctions.contains(call.name): return .timeText
     default: return Self.textFunctions.contains(call.name) ? .text : .unknown

@@ -50,7 +50,7 @@ final class JoinKeyReader {
     let connection = try SQLConnection(isDeterministic: false)
     connection.statementTime = owner.statementTime
     statement = try CompiledStatement(
-      SQLText(sql, in: .statement), on: connection, source: feed, openStream: { _ in })
+      SQLText(sql, in: .statement), on: connection, source: feed)
     self.owner = owner
   }
 

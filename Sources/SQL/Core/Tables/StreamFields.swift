@@ -10,11 +10,14 @@ final class StreamFields: FieldPresence {
 
   private let names: [String]
   private let source: StreamSource
-  private let open: (String) throws(SQLError) -> Void
+  private let open: (String) throws(SQLError) -> [DeclaredColumn]
   private var searches: [String: Search] = [:]
 
-  /// - Parameter open: Authorizes a stream.
-  init(of text: SQLText, source: StreamSource, open: @escaping (String) throws(SQLError) -> Void) {
+  /// - Parameter open: Authorizes a stream, and returns its declared columns.
+  init(
+    of text: SQLText, source: StreamSource,
+    open: @escaping (String) throws(SQLError) -> [DeclaredColumn]
+  ) {
     let unqualified = text.outline.indices(with: .column).filter { !text.outline.isQualified($0) }
     names = Array(Set(unqualified.map { text.tokens[$0].text }).prefix(SchemaDiscovery.fieldsMax))
     self.source = source
@@ -31,6 +34,7 @@ final class StreamFields: FieldPresence {
       searches[stream] = Search(
         records: source.scanAll(stream), scanner: FieldScanner(names: names))
     }
+    if try open(stream).contains(where: { $0.name == field }) { return true }
     guard var search = searches[stream] else { return nil }
     defer { searches[stream] = search }
     while search.scanner.slots[slot].types.isEmpty, let rows = try search.records?.nextRows() {

@@ -1,4 +1,5 @@
 // Finds the role of each name in a statement, and the tables and result names of each SELECT.
+import Wire
 
 /// A one-pass summary of a statement's structure. It is not a parser: SQLite decides what is valid and what a name
 /// refers to, and the outline only guides which columns are declared and where errors point. Unlike `SyntaxTree`,
@@ -293,6 +294,7 @@ struct StatementOutline {
     if token.kind == .number { token.kind = .quotedName }
     while let next = rest.first, next.range.lowerBound == token.range.upperBound,
       next.kind == .word || next.kind == .number || [".", "-", "~"].contains(next.syntax)
+        || next.kind == .parameter && next.text == HistoryName.suffix
     {
       token = SQLToken(
         kind: .quotedName, range: token.range.lowerBound..<next.range.upperBound,

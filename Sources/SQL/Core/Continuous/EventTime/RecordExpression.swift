@@ -31,7 +31,7 @@ final class RecordExpression {
       try sql.checkIsFilter(subject: "The expression")
       let feed = SourceFeed(includesHeaders: false)
       let statement = try CompiledStatement(
-        sql, on: SQLConnection(isDeterministic: true), source: feed, openStream: { _ in })
+        sql, on: SQLConnection(isDeterministic: true), source: feed)
       usesHeaders = statement.usesHeaders
       let tokens = sql.userTokens.map { sql.tokens[$0] }
       if tokens.count == 1, tokens[0].isName, tokens[0].text == "_time" {

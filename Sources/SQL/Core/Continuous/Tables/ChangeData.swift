@@ -10,22 +10,32 @@ enum ChangeData {
       + "its records with a key."
   }
 
-  /// Warns about the inputs of a view, and about lookups, whose batches start with a connector's change record.
+  /// Warns about the inputs that are read as plain events, and whose batches start with a connector's change record.
   static func check(_ step: ContinuousStep, of statement: ContinuousStatement) {
     for batch in step.batches {
       let input = statement.inputs[batch.input]
-      guard !input.isTable, statement.kind == .view || input.role == .latest else { continue }
+      guard !input.isTable, !input.table.hasSuffix(HistoryName.suffix) else { continue }
       batch.records.chunk.forEachRecord(from: batch.records.range.lowerBound) { record in
         if record.contentType == nil,
           JSONMembers.value(named: deleteMarker, in: record.value) != nil,
           !statement.compiled.text.tokens.contains(where: { $0.text == deleteMarker.string })
         {
-          statement.connection.notes.insert(
-            input.undeclaredTableWarning("has change records with _ab_cdc_deleted_at"))
+          statement.connection.notes.insert(warning(about: input, of: statement))
         }
         return false
       }
     }
+  }
+
+  private static func warning(about input: ContinuousPlan.Input, of statement: ContinuousStatement)
+    -> String
+  {
+    let evidence = "has change records with _ab_cdc_deleted_at"
+    guard input.role != .latest else { return input.undeclaredTableWarning(evidence) }
+    let history = " To read each change as an event, write \(input.stream)\(HistoryName.suffix)."
+    guard statement.usesEventTime else { return input.undeclaredTableWarning(evidence) + history }
+    return "The input \(input.table) \(evidence), so each update and delete counts as a new row. "
+      + "To apply them, create a view with \"tables\":[\"\(input.table)\"]." + history
   }
 }
 

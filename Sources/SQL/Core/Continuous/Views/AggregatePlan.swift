@@ -22,6 +22,8 @@ struct AggregatePlan {
     var type: String?
     /// Whether the slot is a term that shows a field unchanged, so that a boolean stays one.
     var isField = false
+    /// Set for a sum of decimals, which is stored in the units of `DecimalFunctions.toUnits`.
+    var scale: Int?
   }
 
   enum Result {
@@ -55,6 +57,7 @@ struct AggregatePlan {
   /// The calls of the slots after the terms.
   private var calls: [ViewExpression] = []
   private let mergesPanes: Bool
+  private let scalesOfSums: [Int: Int]
 
   static func columnName(ofSlot slot: Int) -> String { "\(SQLText.marker)\(slot)" }
   static func extraColumnName(ofSlot slot: Int) -> String { "\(SQLText.marker)x\(slot)" }
@@ -65,6 +68,7 @@ struct AggregatePlan {
   {
     self.mergesPanes = mergesPanes
     self.view = view
+    scalesOfSums = compiled.scalesOfSums
     for item in view.results where view.tokens[item.upperBound - 1].syntax == "*" {
       throw view.error(
         "A view can select * only from one stream with GROUP BY _key and no aggregate. Name the "
@@ -107,7 +111,9 @@ struct AggregatePlan {
     let kinds = slots.enumerated().map { index, slot -> (String, ValueKind) in
       let input = inputKinds.dropFirst(slot.inputColumn).first ?? .unknown
       let keepsKind = slot.function.choosesValue || (slot.function == .sum && input == .decimal)
-      return (Self.columnName(ofSlot: index), keepsKind ? input : .number)
+      let isFloating =
+        slot.function == .avg || slot.function.isSpread || slot.function.adds && input == .floating
+      return (Self.columnName(ofSlot: index), keepsKind ? input : isFloating ? .floating : .number)
     }
     return Dictionary(uniqueKeysWithValues: kinds)
   }
@@ -194,8 +200,11 @@ struct AggregatePlan {
         // The unary plus removes a column's affinity.
         let name = Self.columnName(ofSlot: slot)
         let column = slots[slot].type == nil ? "(+\(name))" : name
-        parts.append(mergesPanes && slot >= termCount ? merged(slot) : column)
-        (lastSlot, index) = (slot, end)
+        let (value, scale) = (
+          mergesPanes && slot >= termCount ? merged(slot) : column, slots[slot].scale
+        )
+        parts.append(scale.map { "\(DecimalFunctions.fromUnits)(\(value), \($0))" } ?? value)
+        (lastSlot, index) = (scale == nil ? slot : nil, end)
       } else if atom.column != nil {
         throw view.error(explainUngrouped(atom), at: atom.token)
       } else {
@@ -262,13 +271,15 @@ struct AggregatePlan {
         function = .latest
       }
     }
+    let scale = scalesOfSums[token]
+    if let scale { inputs[0] = "\(DecimalFunctions.toUnits)(\(inputs[0]), \(scale))" }
     // Every aggregate ignores a row whose arguments are NULL.
     if let filter { inputs = inputs.map { "CASE WHEN \(filter.sql) THEN \($0) END" } }
     calls.append(call)
     try add(
       Slot(
         function: function, isDistinct: isDistinct && ![.min, .max, .first].contains(function),
-        inputColumn: inputColumns.count), inputs: inputs, at: call)
+        inputColumn: inputColumns.count, scale: scale), inputs: inputs, at: call)
   }
 
   private mutating func add(_ slot: Slot, inputs: [String], at expression: ViewExpression)

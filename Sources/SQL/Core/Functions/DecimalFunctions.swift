@@ -1,0 +1,169 @@
+// Exact sums, differences and products of decimals, which SQLite holds as reals. Users cannot call these functions.
+import CSQLite
+import Wire
+
+/// A number with up to 15 significant digits can be recovered from its nearest real, so no type of its own is needed.
+private struct ExactDecimal {
+  static let unitsLimit = 1e15
+  /// The powers of ten that are exact as reals.
+  static let powers = Array(sequence(first: 1.0) { $0 * 10 }.prefix(23))
+
+  /// The number is `units` divided by 10 to the power of `scale`.
+  var units: Int64
+  var scale: Int
+
+  init(units: Int64, scale: Int) { (self.units, self.scale) = (units, scale) }
+
+  /// Returns nil if the number has more than 15 digits.
+  init?(_ number: Double) {
+    for (scale, power) in Self.powers.enumerated() {
+      let units = (number * power).rounded()
+      guard abs(units) < Self.unitsLimit else { return nil }
+      guard units / power == number else { continue }
+      self.init(units: Int64(units), scale: scale)
+      return
+    }
+    return nil
+  }
+
+  /// The nearest real, or nil if the number has more than 15 digits.
+  var real: Double? {
+    var (units, scale) = (units, scale)
+    while scale > 0, units.isMultiple(of: 10) { (units, scale) = (units / 10, scale - 1) }
+    guard abs(Double(units)) < Self.unitsLimit, scale < Self.powers.count else { return nil }
+    return Double(units) / Self.powers[scale]
+  }
+
+  /// Returns nil on overflow.
+  /// - Parameter target: At least `scale`.
+  func units(atScale target: Int) -> Int64? {
+    guard units != 0 else { return 0 }
+    return Int64(exactly: Self.powers[target - scale]).flatMap {
+      DecimalFunctions.Operation.multiply.apply(units, $0)
+    }
+  }
+}
+
+enum DecimalFunctions {
+  enum Operation: Int32 {
+    case add, subtract, multiply
+
+    init?(symbol: String) {
+      switch symbol {
+      case "+": self = .add
+      case "-": self = .subtract
+      case "*": self = .multiply
+      default: return nil
+      }
+    }
+
+    /// Returns nil on overflow.
+    fileprivate func apply(_ left: Int64, _ right: Int64) -> Int64? {
+      let (result, overflow) =
+        switch self {
+        case .add: left.addingReportingOverflow(right)
+        case .subtract: left.subtractingReportingOverflow(right)
+        case .multiply: left.multipliedReportingOverflow(by: right)
+        }
+      return overflow ? nil : result
+    }
+
+    fileprivate func apply(_ left: ExactDecimal, _ right: ExactDecimal) -> ExactDecimal? {
+      guard self != .multiply else {
+        return apply(left.units, right.units).map {
+          ExactDecimal(units: $0, scale: left.scale + right.scale)
+        }
+      }
+      let scale = max(left.scale, right.scale)
+      guard let first = left.units(atScale: scale), let second = right.units(atScale: scale)
+      else { return nil }
+      return apply(first, second).map { ExactDecimal(units: $0, scale: scale) }
+    }
+  }
+
+  /// Takes two operands and the `Operation`.
+  static let compute = FunctionCatalog.internalName("decimal")
+  /// These two take a value and its scale. `sum(x)` becomes `fromUnits(sum(toUnits(x, 2)), 2)`, which adds whole cents.
+  /// Such a sum has no rounding error, also after values have been removed from it.
+  static let toUnits = FunctionCatalog.internalName("to_units")
+  static let fromUnits = FunctionCatalog.internalName("from_units")
+
+  static let all = [
+    SQLFunction(compute, 3) { FunctionCall.run($0, $1, $2, DecimalFunctions.operate) },
+    SQLFunction(toUnits, 2) { FunctionCall.run($0, $1, $2, DecimalFunctions.convertToUnits) },
+    SQLFunction(fromUnits, 2) { FunctionCall.run($0, $1, $2, DecimalFunctions.convertFromUnits) },
+  ]
+
+  private static let roundedNote =
+    "A sum, difference or product of decimals has more than 15 significant digits, so it is "
+    + "rounded and can differ from the database's. Use round() on the operands to keep fewer digits."
+
+  /// The scale of the units in which a sum is added. Views store their sums in these units, so it must never change.
+  /// A type such as `DECIMAL(65, 30)` mostly holds short numbers, whose smallest units would not be exact as reals.
+  private static func unitScale(of call: FunctionCall) -> Int {
+    let scale = Int(sqlite3_value_int(call.arguments[1]))
+    return scale <= 9 ? scale : 6
+  }
+
+  /// Converts text and blobs as SQLite's arithmetic does. Returns nil if the number has more than 15 digits.
+  private static func decimal(_ argument: OpaquePointer?) -> ExactDecimal? {
+    sqlite3_value_numeric_type(argument) == SQLITE_INTEGER
+      ? ExactDecimal(units: sqlite3_value_int64(argument), scale: 0)
+      : ExactDecimal(sqlite3_value_double(argument))
+  }
+
+  private static func operate(_ call: FunctionCall) throws(SQLError) {
+    let (left, right) = (call.arguments[0], call.arguments[1])
+    let types = (sqlite3_value_numeric_type(left), sqlite3_value_numeric_type(right))
+    guard types.0 != SQLITE_NULL, types.1 != SQLITE_NULL,
+      let operation = Operation(rawValue: sqlite3_value_int(call.arguments[2]))
+    else { return }
+    if let first = decimal(left), let second = decimal(right),
+      let result = operation.apply(first, second)
+    {
+      if types == (SQLITE_INTEGER, SQLITE_INTEGER) { return call.finish(.integer(result.units)) }
+      if let real = result.real { return call.finish(.real(real)) }
+    }
+    call.warn(roundedNote)
+    let (first, second) = (sqlite3_value_double(left), sqlite3_value_double(right))
+    switch operation {
+    case .add: call.finish(.real(first + second))
+    case .subtract: call.finish(.real(first - second))
+    case .multiply: call.finish(.real(first * second))
+    }
+  }
+
+  /// A value with more places than its scale keeps them, as a fraction of a unit.
+  private static func convertToUnits(_ call: FunctionCall) throws(SQLError) {
+    let (argument, scale) = (call.arguments[0], unitScale(of: call))
+    let type = sqlite3_value_numeric_type(argument)
+    guard type != SQLITE_NULL else { return }
+    if type == SQLITE_INTEGER, scale == 0 { return call.finish(call[0]) }
+    guard let number = decimal(argument), number.real != nil else {
+      call.warn(roundedNote)
+      return call.finish(.real(sqlite3_value_double(argument) * ExactDecimal.powers[scale]))
+    }
+    let (units, power) = (Double(number.units), ExactDecimal.powers[abs(scale - number.scale)])
+    call.finish(.real(scale >= number.scale ? units * power : units / power))
+  }
+
+  private static func convertFromUnits(_ call: FunctionCall) throws(SQLError) {
+    guard case .real(let units) = call[0] else { return call.finish(call[0]) }
+    let scale = unitScale(of: call)
+    let sum = units / ExactDecimal.powers[scale]
+    // Whole numbers up to 2^53 are exact.
+    if abs(units) <= 0x1p53, let whole = Int64(exactly: units) {
+      if ExactDecimal(units: whole, scale: scale).real == nil { call.warn(roundedNote) }
+      return call.finish(.real(sum))
+    }
+    // Larger sums, and those with fractions of units, have the error of a few roundings.
+    guard let power = ExactDecimal.powers.last(where: { abs(sum * $0) < ExactDecimal.unitsLimit }),
+      case let shortened = (sum * power).rounded() / power, abs(shortened - sum) <= 2 * sum.ulp
+    else {
+      call.warn(roundedNote)
+      return call.finish(.real(sum))
+    }
+    if power < ExactDecimal.powers[scale] { call.warn(roundedNote) }
+    call.finish(.real(shortened))
+  }
+}

@@ -1,0 +1,46 @@
+// Makes sums, differences and products of declared decimal columns exact.
+import Wire
+
+extension StatementRewriter {
+  /// Returns the operations on decimals, those within their operands, and those on constants with a fraction.
+  func findExactOperations() -> Set<ObjectIdentifier> {
+    guard let decimals else { return [] }
+    var found: Set<ObjectIdentifier> = []
+    func search(_ expression: Expression, isOperand: Bool) {
+      let type = decimals[expression]
+      let isExact =
+        expression.kind == .infix && DecimalFunctions.Operation(symbol: expression.name) != nil
+        && kinds[expression] == .number && type.scale != nil
+        && (type.isDeclared || isOperand || type.scale != 0 && isConstant(expression))
+      if isExact { found.insert(ObjectIdentifier(expression)) }
+      let passesOn = isExact || isOperand && expression.kind != .infix && type.scale != nil
+      for part in expression.parts { search(part, isOperand: passesOn) }
+    }
+    let terms = tree.queries.filter { $0.selects.count > 1 }.flatMap(\.order).map(\.expression)
+    for expression in tree.selects.flatMap(\.expressions) + terms {
+      search(expression, isOperand: false)
+    }
+    return found
+  }
+
+  func isExactOperation(_ expression: Expression) -> Bool {
+    exactOperations.contains(ObjectIdentifier(expression))
+  }
+
+  func rewriteExactOperation(_ expression: Expression) {
+    guard let operation = DecimalFunctions.Operation(symbol: expression.name) else { return }
+    for operand in expression.children where mayBeText(operand) { wrap(operand, as: .number) }
+    edits.replace(expression.token, with: ",")
+    edits.wrap(
+      expression.range, DecimalFunctions.compute + "(", ", \(operation.rawValue))",
+      isInnermost: true)
+  }
+
+  /// Does nothing unless the call of `sum` or `total` adds decimals.
+  func rewriteDecimalSum(_ call: Expression) {
+    guard let type = decimals?[call], type.isDeclared, let scale = type.scale else { return }
+    scalesOfSums[call.token] = scale
+    wrap(call.children[0], in: DecimalFunctions.toUnits, "\(scale)")
+    edits.wrap(call.range, DecimalFunctions.fromUnits + "(", ", \(scale))", isInnermost: true)
+  }
+}

@@ -1,0 +1,121 @@
+// Finds the expressions that compute with declared decimal columns, and their numbers of decimal places.
+import Wire
+
+/// A view stores each sum in the units that follow from these rules, so a later version must infer the same scales.
+final class DecimalTypes {
+  struct NumberType {
+    /// The number of decimal places, or nil for a floating-point result. A value of an unknown type counts as an
+    /// integer. `DecimalFunctions` keeps its fraction if it has one.
+    var scale: Int?
+    /// Whether the value derives from a decimal column.
+    var isDeclared = false
+
+    static let integer = NumberType(scale: 0)
+
+    var isDecimal: Bool { isDeclared && scale != nil }
+  }
+
+  private static let scaleMax = 1000
+  private static let integerFunctions = StatementOutline.words(
+    """
+    array_contains ceil ceiling count dense_rank floor instr json_array_length json_extract length \
+    ntile rank row_number sign trunc unixepoch
+    """)
+
+  private let kinds: ValueKinds
+  private let columns: DeclaredColumns
+  private var known: [ObjectIdentifier: NumberType] = [:]
+  private var depth = 0
+
+  private var names: NameResolver { kinds.names }
+
+  /// Returns nil if no stream of the statement has a decimal column.
+  init?(_ kinds: ValueKinds, columns: DeclaredColumns) {
+    guard columns.contains(where: { $0.scale != nil }) else { return nil }
+    (self.kinds, self.columns) = (kinds, columns)
+  }
+
+  subscript(expression: Expression) -> NumberType {
+    let id = ObjectIdentifier(expression)
+    if let type = known[id] { return type }
+    depth += 1
+    defer { depth -= 1 }
+    guard depth < SyntaxParser.heightMax else { return NumberType() }
+    known[id] = .integer
+    let type = infer(expression)
+    known[id] = type
+    return type
+  }
+
+  private func common(_ expressions: [Expression], by combine: (Int, Int) -> Int = max)
+    -> NumberType
+  {
+    let types = expressions.map { self[$0] }
+    let scales = types.compactMap(\.scale)
+    return NumberType(
+      scale: scales.count == types.count ? min(scales.reduce(0, combine), Self.scaleMax) : nil,
+      isDeclared: types.contains(where: \.isDeclared))
+  }
+
+  private func floating(_ expression: Expression) -> NumberType {
+    NumberType(scale: nil, isDeclared: common(expression.children).isDeclared)
+  }
+
+  private func infer(_ expression: Expression) -> NumberType {
+    if case let alternatives = ValueKinds.alternatives(of: expression), !alternatives.isEmpty {
+      return common(alternatives)
+    }
+    let children = expression.children
+    switch (expression.kind, expression.name) {
+    case (.literal, _): return type(ofLiteral: names.tokens[expression.token])
+    case (.column, _), (.subquery, _): return type(ofReference: expression)
+    case (.prefix, "-"), (.infix, "+"), (.infix, "-"), (.call, "abs"), (.call, "sum"),
+      (.call, "total"):
+      return common(children)
+    case (.infix, "*"): return common(children, by: +)
+    case (.infix, "/"): return floating(expression)
+    case (.call, DecimalFunctions.fromUnits):
+      return NumberType(scale: Int(children[1].name), isDeclared: true)
+    case (.call, "round"):
+      let places = children.count == 1 ? 0 : Int(children[1].name) ?? 0
+      return NumberType(
+        scale: min(max(places, 0), Self.scaleMax), isDeclared: self[children[0]].isDeclared)
+    case (.call, let name):
+      return Self.integerFunctions.contains(name) ? .integer : floating(expression)
+    case (.cast, "decimal"), (.cast, "number"), (.cast, "numeric"):
+      let type = names.tokens[expression.token...expression.range.upperBound].map(\.text)
+      let places = type.count == 7 && type[3] == "," ? Int(type[4]) : nil
+      return NumberType(
+        scale: places.map { min($0, Self.scaleMax) } ?? self[children[0]].scale, isDeclared: true)
+    case (.cast, let name): return name.contains("int") ? .integer : floating(expression)
+    default: return .integer
+    }
+  }
+
+  /// As in MySQL, a number with an exponent is floating point. `makeLiteralsExact` respells a few others that way.
+  private func type(ofLiteral token: SQLToken) -> NumberType {
+    guard token.kind == .number, var number = Double(token.text).map({ "\($0)" }) else {
+      return .integer
+    }
+    let isRespelled = token.text.utf8.count >= 23
+    if !isRespelled { number = token.text.asciiLowercased }
+    guard isRespelled || !number.contains("e") else { return NumberType() }
+    let parts = number.split(separator: "e")
+    let places = parts[0].drop { $0 != "." }.dropFirst().count
+    let exponent = parts.dropFirst().first.flatMap { Int($0) } ?? 0
+    return NumberType(scale: min(max(places - exponent, 0), Self.scaleMax))
+  }
+
+  private func type(ofReference reference: Expression) -> NumberType {
+    switch names.origin(of: reference) {
+    case .expressions(let arms): return common(arms)
+    case let origin:
+      if let scale = columns.column(at: origin, names)?.scale {
+        return NumberType(scale: scale, isDeclared: true)
+      }
+      // The columns of a view's group.
+      let kind = kinds[reference]
+      return NumberType(scale: kind == .floating ? nil : 0, isDeclared: kind == .decimal)
+    }
+  }
+}

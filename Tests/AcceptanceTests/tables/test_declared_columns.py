@@ -1,0 +1,242 @@
+"""SQL uses the columns that a source declares: decimals are exact, and differences from the database cause warnings."""
+
+import decimal
+import json
+import random
+from decimal import Decimal
+
+import pytest
+
+from support import log_source, scripted_source
+from support.log_source import Log, change, columns
+from support.polling import until
+from support.query_api import append, create, rows, wait_for, wait_for_records
+from support.server import drawn_seed
+
+INTEGER = {"type": "integer"}
+
+
+def scale(places):
+    return {"type": "number", "millrace": {"scale": places}}
+
+
+@pytest.fixture
+def server(fresh, tmp_path):
+    flags = scripted_source.register(tmp_path / "types")
+    log_source.register(tmp_path / "types")
+    return fresh(*flags).start()
+
+
+def capture(server, directory, **tables):
+    """Creates a source, and a table for each keyword, whose value has the columns besides `id`."""
+    log = Log(directory, *tables)
+    for table in tables:
+        server.create(table, {"table": True})
+    assert server.request("PUT", "/v1/connectors/in", log.settings).status == 201
+    log.commit(*(columns(table, id=INTEGER, **declared) for table, declared in tables.items()))
+    for table in tables:
+        wait_for(server, f"/v1/streams/{table}/table", lambda status: status.get("columns"))
+    return log
+
+
+def load(server, log, **tables):
+    log.commit(*(change(table, {"id": n, **row}) for table in tables for n, row in enumerate(tables[table])))
+    for table in tables:
+        until(lambda table=table: len(rows(server, table)) == len(tables[table]))
+
+
+def run(server, sql, **fields):
+    response = server.request("POST", "/v1/sql", {"sql": sql, **fields})
+    assert response.status == 200, response
+    return response.json
+
+
+def exact(found):
+    """The printed digits of each row, in a fixed order."""
+    return sorted(json.loads(json.dumps(list(found)), parse_float=Decimal))
+
+
+# Each expression is valid in SQL and, with the last item if there is one, in Python.
+TERMS = [
+    ("price",), ("price * quantity",), ("price + fee",), ("wide - price",), ("price * rate",), ("-price + 3",),
+    ("price * (1 - 0.07) - fee", "price * (1 - Decimal('0.07')) - fee"),
+    ("coalesce(NULL, price) * (quantity * 0.1)", "price * quantity * Decimal('0.1')"),
+    ("CASE WHEN quantity > 4 THEN price ELSE fee * 3 END", "price if quantity > 4 else fee * 3"),
+    ("max(price, fee) - abs(wide)",),
+]
+
+
+def test_money_equals_pythons_decimals(server, tmp_path):
+    rng, current = random.Random(drawn_seed()), {}
+    decimal.setcontext(decimal.Context(prec=50))
+    log = capture(server, tmp_path, t={
+        "part": INTEGER, "quantity": INTEGER, "price": scale(2), "fee": scale(3), "rate": scale(4), "wide": scale(30)})
+    sums = ", ".join(f"{rng.choice(['sum', 'total'])}({term[0]}) AS s{n}" for n, term in enumerate(TERMS))
+    grouped = f"SELECT part, {sums}, max(price) - min(fee) + sum(price) * count(*) AS mixed FROM t GROUP BY part"
+    plain = "SELECT id, " + ", ".join(f"{term[0]} AS v{n}" for n, term in enumerate(TERMS)) + " FROM t"
+    create(server, "views", "grouped", grouped)
+    create(server, "views", "plain", plain)
+    create(server, "views", "history", "SELECT sum(price * quantity) AS s FROM t$history")
+    create(server, "queries", "each", plain, tables=["t"], into="each")
+
+    def values(row):
+        return [eval(term[-1], {"Decimal": Decimal}, row) for term in TERMS]
+
+    def draw(places):
+        return Decimal(rng.randint(-10**places, 10**places) * rng.choice([1, 1, 100]) + rng.randrange(3)).scaleb(-places)
+
+    def sent(row):
+        return {name: int(value) if value % 1 == 0 else float(value) for name, value in row.items()}
+
+    history = []
+    for turn in range(3):
+        changes = []
+        for key in [*rng.choices(range(60), k=80), 100 + turn]:
+            if key in current and rng.random() < 0.3:
+                del current[key]
+                changes.append(change("t", {"id": key}, is_delete=True))
+                continue
+            current[key] = {"id": key, "part": rng.randrange(6), "quantity": rng.randrange(9), "price": draw(2),
+                            "fee": draw(3), "rate": draw(4), "wide": draw(2)}
+            history.append(current[key])
+            changes.append(change("t", sent(current[key])))
+        log.commit(*changes)
+        until(lambda turn=turn: str(100 + turn) in rows(server, "plain"))
+
+        expected, running = [], []
+        for part in sorted({row["part"] for row in current.values()}):
+            members = [row for row in current.values() if row["part"] == part]
+            prices = [row["price"] for row in members]
+            mixed = max(prices) - min(row["fee"] for row in members) + sum(prices) * len(members)
+            expected.append([part, *map(sum, zip(*map(values, members), strict=True)), mixed])
+        ordered = [current[key] for key in sorted(current)]
+        for n, row in enumerate(ordered):
+            running.append([row["id"], sum(one["price"] * one["quantity"] for one in ordered[max(0, n - 2):n + 1])])
+        each = [[row["id"], *values(row)] for row in ordered]
+        window = ("WITH c AS (SELECT id, price * quantity AS amount FROM t) "
+                  "SELECT id, sum(amount) OVER (ORDER BY id ROWS 2 PRECEDING) FROM c")
+        for sql, right in [(grouped, expected), (plain, each), (window, running)]:
+            result = run(server, sql)
+            assert (exact(result["rows"]), result["warnings"]) == (right, [])
+        total = [[sum(row["price"] * row["quantity"] for row in history)]]
+        for view, right in [("grouped", expected), ("plain", each), ("history", total)]:
+            assert exact(list(row.values()) for row in rows(server, view).values()) == right
+            assert server.get(f"/v1/views/{view}").json["warnings"] == []
+        if turn == 1:
+            server.kill()
+            server.start()
+
+    def copied():
+        latest = {record["key"]: record["value"] for record in server.read_all("each")}
+        return exact(list(row.values()) for row in latest.values() if row)
+
+    until(copied, accept=lambda found: found == each)
+
+
+def test_a_paid_invoice_is_not_open_and_long_results_cause_a_warning(server, tmp_path):
+    log = capture(server, tmp_path, invoices={"total": scale(2)}, payments={"invoice": INTEGER, "amount": scale(2)})
+    load(server, log, invoices=[{"total": 30.3}, {"total": 7}],
+         payments=[{"invoice": 0, "amount": 10.1}, {"invoice": 0, "amount": 20.2}, {"invoice": 1, "amount": 6.99}])
+    underpaid = ("SELECT i.id, i.total - sum(p.amount) AS due FROM invoices i JOIN payments p ON p.invoice = i.id "
+                 "GROUP BY i.id, i.total HAVING sum(p.amount) < i.total")
+    top = ("SELECT invoice, sum(amount) AS paid, avg(amount) / 7 + sum(amount) > 0 AS other FROM payments "
+           "GROUP BY invoice ORDER BY paid DESC LIMIT 1")
+    for name, sql, right in [("underpaid", underpaid, [1, 0.01]), ("top", top, [0, 30.3, 1])]:
+        create(server, "views", name, sql)
+        assert [list(row.values()) for row in rows(server, name).values()] == run(server, sql)["rows"] == [right]
+        assert server.get(f"/v1/views/{name}").json["warnings"] == []
+    for sql, right in [
+        ("SELECT id FROM invoices WHERE total = 10.10 + 20.20", [[0]]),
+        ("SELECT total / 2 FROM invoices WHERE id = 1", [[3.5]]),
+        ("SELECT i.id FROM invoices i JOIN payments p ON p.amount * 3 = i.total + 0", [[0]]),
+        ("SELECT sum(DISTINCT amount) FILTER (WHERE invoice = 0) FROM payments", [[30.3]]),
+        ("SELECT (SELECT sum(amount) FROM payments WHERE invoice = 0) - total FROM invoices WHERE id = 0", [[0]]),
+        ("SELECT sum(amount * 0.125e0), sum(total) FROM payments, invoices WHERE 0", [[None, None]]),
+    ]:
+        result = run(server, sql)
+        assert (result["rows"], result["warnings"]) == (right, []), sql
+    weighed = run(server, "SELECT sum(total * :weight) FROM invoices", parameters={"weight": 0.0001})
+    assert weighed["rows"] == [[0.00373]]
+    windowed = run(server, "SELECT sum(amount) AS paid, sum(DISTINCT amount) - max(amount) AS rest FROM payments$history "
+                   "WHERE invoice = 0", window={"size": "1000d"})
+    assert (windowed["rows"], windowed["warnings"]) == ([[30.3, 10.1]], [])
+    for sql in ["SELECT total * 1234567.891 * 1234567.891 FROM invoices", "SELECT sum(total + 9000000000000.01) FROM invoices"]:
+        assert "15 significant digits" in run(server, sql)["warnings"][0]
+
+    server.create("plain")
+    append(server, "plain", [{"a": 10.1, "b": 20.2}])
+    assert run(server, "SELECT a + b FROM plain")["rows"] == [[10.1 + 20.2]]
+
+
+def test_declared_columns_exist_without_values(server, tmp_path):
+    log = capture(server, tmp_path, t={"note": {"type": "string"}}, u={"size": INTEGER})
+    assert run(server, "SELECT * FROM t")["columns"] == ["id", "note"]
+    assert server.request("POST", "/v1/sql?format=csv", {"sql": "SELECT * FROM t"}).body.split() == [b"id,note"]
+    assert server.get("/v1/views/t/rows?format=csv").body.split() == [b"id,note"]
+    load(server, log, t=[{}], u=[{}])
+    assert run(server, "SELECT note, size FROM t JOIN u ON t.id = u.id")["warnings"] == []
+    assert "does not occur" in run(server, "SELECT size FROM t")["warnings"][0]
+
+
+def test_a_dropped_column_is_a_problem_only_for_the_table_that_it_is_read_from(server, tmp_path):
+    log = capture(server, tmp_path, t={"name": {}}, u={"name": {}})
+    for table in "tu":
+        create(server, "views", f"from-{table}", f"SELECT {table}.name FROM t JOIN u ON t.id = u.id")
+    log.commit(columns("u", id=INTEGER))
+    wait_for(server, "/v1/views/from-u", lambda view: "name of u" in " ".join(view["warnings"]))
+    assert server.get("/v1/views/from-t").json["warnings"] == []
+
+
+def test_comparing_with_case_causes_a_warning_if_the_source_ignores_it(server, tmp_path):
+    log = capture(server, tmp_path, t={"email": {"type": "string", "millrace": {"ignores_case": True}}})
+    load(server, log, t=[{"email": "A@b"}])
+    for sql in ["SELECT id FROM t WHERE email = 'a@b'", "SELECT id FROM t WHERE email IN ('a@b', 'c')",
+                "SELECT email AS e, count(*) FROM t GROUP BY e", "SELECT count(DISTINCT email) FROM t",
+                "SELECT a.id FROM t a JOIN t b USING (email)", "SELECT a.id FROM t a JOIN t b ON a.email = lower(b.email)"]:
+        assert "lower(email)" in run(server, sql)["warnings"][0], sql
+    for sql in ["SELECT email FROM t WHERE email IS NOT NULL AND email <> ''", "SELECT id FROM t WHERE lower(email) = 'a@b'",
+                "SELECT id FROM t WHERE email = 'a@b' COLLATE NOCASE", "SELECT count(*) FROM t GROUP BY upper(email)"]:
+        assert run(server, sql)["warnings"] == [], sql
+    create(server, "views", "counts", "SELECT email, count(*) AS n FROM t GROUP BY email")
+    wait_for(server, "/v1/views/counts", lambda view: "lower(email)" in " ".join(view["warnings"]))
+
+
+def test_reading_change_records_as_events_causes_a_warning(server):
+    for name, is_table in [("shop.new-orders", False), ("shop.items", True)]:
+        server.create(name, {"table": is_table})
+        append(server, name, [{"id": 1, "_ab_cdc_deleted_at": None}] * 2, key="id")
+    count, window = "SELECT count(*) AS n FROM shop.new-orders", {"size": "1000d"}
+    assert '{"table":true}' in run(server, count)["warnings"][0]
+    assert "shop.new-orders$history" in run(server, count, window=window)["warnings"][0]
+    for sql, fields, right in [
+        (count + "$history", {}, 2), (count + "$history", {"window": window}, 2),
+        (count + " WHERE _ab_cdc_deleted_at IS NULL", {}, 2), ("SELECT count(*) FROM shop.items", {}, 1),
+        ('SELECT count("shop.items$history".id) FROM shop.items$history', {}, 2),
+        ("SELECT count(*) FROM shop.items i JOIN shop.items$history h ON h.id = i.id", {}, 2),
+    ]:
+        result = run(server, sql, **fields)
+        assert (result["rows"], result["warnings"]) == ([[right]], []), sql
+    assert "millrace-warnings" not in server.get("/v1/streams/shop.new-orders/records?from=earliest&format=csv").headers
+
+    create(server, "queries", "events", "SELECT id FROM shop.new-orders", into="events", start="earliest")
+    wait_for(server, "/v1/queries/events", lambda query: '"tables"' in " ".join(query["warnings"]))
+    create(server, "queries", "history", "SELECT id FROM shop.new-orders$history", into="history", start="earliest")
+    wait_for_records(server, "history", 2)
+    assert server.get("/v1/queries/history").json["warnings"] == []
+    joined = run(server, "SELECT h.id FROM shop.new-orders$history o JOIN shop.items$history h ON h.id = o.id",
+                 join={"shop.items$history": {"before": "1h", "after": "1h"}})
+    assert (len(joined["rows"]), joined["warnings"]) == (4, [])
+    missing = server.request("POST", "/v1/sql", {"sql": "SELECT * FROM shop.itms$history"}).json["detail"]
+    assert '"shop.itms" does not exist' in missing and '"shop.items"' in missing
+
+
+@pytest.mark.parametrize("kind", ["RIGHT", "FULL OUTER"])
+def test_an_outer_join_with_json_each_finds_its_matches(server, kind):
+    server.create("orders")
+    append(server, "orders", [{"id": 1}, {"id": 2}])
+    unmatched = [] if kind == "RIGHT" else [[None, 2]]
+    result = run(server, f"SELECT j.value, o.id FROM orders o {kind} JOIN json_each('[1,9]') j ON j.value = o.id ORDER BY 1")
+    assert (result["rows"], result["warnings"]) == ([*unmatched, [1, 1], [9, None]], [])
+    unmatched = [] if kind == "RIGHT" else [[9, None]]
+    result = run(server, f"SELECT j.value, o.id FROM json_each('[1,9]') j {kind} JOIN orders o ON j.value = o.id ORDER BY 1")
+    assert (result["rows"], result["warnings"]) == ([[None, 2], [1, 1], *unmatched], [])
