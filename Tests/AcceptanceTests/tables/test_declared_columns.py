@@ -155,7 +155,7 @@ def test_a_paid_invoice_is_not_open_and_long_results_cause_a_warning(server, tmp
     ]:
         result = run(server, sql)
         assert (result["rows"], result["warnings"]) == (right, []), sql
-    weighed = run(server, "SELECT sum(total * :weight) FROM invoices", parameters={"weight": 0.0001})
+    weighed = run(server, "SELECT sum(total * :weight) FROM invoices", params={"weight": 0.0001})
     assert weighed["rows"] == [[0.00373]]
     windowed = run(server, "SELECT sum(amount) AS paid, sum(DISTINCT amount) - max(amount) AS rest FROM payments$history "
                    "WHERE invoice = 0", window={"size": "1000d"})
