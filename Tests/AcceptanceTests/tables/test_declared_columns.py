@@ -1,6 +1,5 @@
 """SQL uses the columns that a source declares: decimals are exact, and differences from the database cause warnings."""
 
-import decimal
 import json
 import random
 from decimal import Decimal
@@ -68,7 +67,6 @@ TERMS = [
 
 def test_money_equals_pythons_decimals(server, tmp_path):
     rng, current = random.Random(drawn_seed()), {}
-    decimal.setcontext(decimal.Context(prec=50))
     log = capture(server, tmp_path, t={
         "part": INTEGER, "quantity": INTEGER, "price": scale(2), "fee": scale(3), "rate": scale(4), "wide": scale(30)})
     sums = ", ".join(f"{rng.choice(['sum', 'total'])}({term[0]}) AS s{n}" for n, term in enumerate(TERMS))
@@ -83,7 +81,8 @@ def test_money_equals_pythons_decimals(server, tmp_path):
         return [eval(term[-1], {"Decimal": Decimal}, row) for term in TERMS]
 
     def draw(places):
-        return Decimal(rng.randint(-10**places, 10**places) * rng.choice([1, 1, 100]) + rng.randrange(3)).scaleb(-places)
+        units = rng.randint(-10**places, 10**places) * rng.choice([1, 1, 100]) + rng.randrange(3)
+        return Decimal(units).scaleb(-places)
 
     def sent(row):
         return {name: int(value) if value % 1 == 0 else float(value) for name, value in row.items()}
@@ -151,16 +150,18 @@ def test_a_paid_invoice_is_not_open_and_long_results_cause_a_warning(server, tmp
         ("SELECT i.id FROM invoices i JOIN payments p ON p.amount * 3 = i.total + 0", [[0]]),
         ("SELECT sum(DISTINCT amount) FILTER (WHERE invoice = 0) FROM payments", [[30.3]]),
         ("SELECT (SELECT sum(amount) FROM payments WHERE invoice = 0) - total FROM invoices WHERE id = 0", [[0]]),
-        ("SELECT sum(amount * 0.125e0), sum(total) FROM payments, invoices WHERE 0", [[None, None]]),
+        ("SELECT sum(amount) FROM (SELECT * FROM payments UNION ALL SELECT * FROM payments) WHERE id < 2", [[60.6]]),
+        ("SELECT sum(amount), total(amount) FROM payments WHERE 0", [[None, 0]]),
     ]:
         result = run(server, sql)
         assert (result["rows"], result["warnings"]) == (right, []), sql
     weighed = run(server, "SELECT sum(total * :weight) FROM invoices", params={"weight": 0.0001})
     assert weighed["rows"] == [[0.00373]]
-    windowed = run(server, "SELECT sum(amount) AS paid, sum(DISTINCT amount) - max(amount) AS rest FROM payments$history "
-                   "WHERE invoice = 0", window={"size": "1000d"})
+    windowed = run(server, "SELECT sum(amount) AS paid, sum(DISTINCT amount) - max(amount) AS rest "
+                   "FROM payments$history WHERE invoice = 0", window={"size": "1000d"})
     assert (windowed["rows"], windowed["warnings"]) == ([[30.3, 10.1]], [])
-    for sql in ["SELECT total * 1234567.891 * 1234567.891 FROM invoices", "SELECT sum(total + 9000000000000.01) FROM invoices"]:
+    for sql in ["SELECT total * 1234567.891 * 1234567.891 FROM invoices",
+                "SELECT sum(total + 9000000000000.01) FROM invoices"]:
         assert "15 significant digits" in run(server, sql)["warnings"][0]
 
     server.create("plain")
@@ -192,9 +193,11 @@ def test_comparing_with_case_causes_a_warning_if_the_source_ignores_it(server, t
     load(server, log, t=[{"email": "A@b"}])
     for sql in ["SELECT id FROM t WHERE email = 'a@b'", "SELECT id FROM t WHERE email IN ('a@b', 'c')",
                 "SELECT email AS e, count(*) FROM t GROUP BY e", "SELECT count(DISTINCT email) FROM t",
-                "SELECT a.id FROM t a JOIN t b USING (email)", "SELECT a.id FROM t a JOIN t b ON a.email = lower(b.email)"]:
+                "SELECT a.id FROM t a JOIN t b USING (email)",
+                "SELECT a.id FROM t a JOIN t b ON a.email = lower(b.email)"]:
         assert "lower(email)" in run(server, sql)["warnings"][0], sql
-    for sql in ["SELECT email FROM t WHERE email IS NOT NULL AND email <> ''", "SELECT id FROM t WHERE lower(email) = 'a@b'",
+    for sql in ["SELECT email FROM t WHERE email IS NOT NULL AND email <> ''",
+                "SELECT id FROM t WHERE lower(email) = 'a@b'",
                 "SELECT id FROM t WHERE email = 'a@b' COLLATE NOCASE", "SELECT count(*) FROM t GROUP BY upper(email)"]:
         assert run(server, sql)["warnings"] == [], sql
     create(server, "views", "counts", "SELECT email, count(*) AS n FROM t GROUP BY email")
@@ -235,8 +238,9 @@ def test_an_outer_join_with_json_each_finds_its_matches(server, kind):
     server.create("orders")
     append(server, "orders", [{"id": 1}, {"id": 2}])
     unmatched = [] if kind == "RIGHT" else [[None, 2]]
-    result = run(server, f"SELECT j.value, o.id FROM orders o {kind} JOIN json_each('[1,9]') j ON j.value = o.id ORDER BY 1")
+    join = "SELECT j.value, o.id FROM {} " + kind + " JOIN {} ON j.value = o.id ORDER BY 1"
+    result = run(server, join.format("orders o", "json_each('[1,9]') j"))
     assert (result["rows"], result["warnings"]) == ([*unmatched, [1, 1], [9, None]], [])
     unmatched = [] if kind == "RIGHT" else [[9, None]]
-    result = run(server, f"SELECT j.value, o.id FROM json_each('[1,9]') j {kind} JOIN orders o ON j.value = o.id ORDER BY 1")
+    result = run(server, join.format("json_each('[1,9]') j", "orders o"))
     assert (result["rows"], result["warnings"]) == ([[None, 2], [1, 1], *unmatched], [])

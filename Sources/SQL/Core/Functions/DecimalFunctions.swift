@@ -96,7 +96,7 @@ enum DecimalFunctions {
 
   private static let roundedNote =
     "A sum, difference or product of decimals has more than 15 significant digits, so it is "
-    + "rounded and can differ from the database's. Use round() on the operands to keep fewer digits."
+    + "rounded and can differ from the database's. Use round() on its operands."
 
   /// The scale of the units in which a sum is added. Views store their sums in these units, so it must never change.
   /// A type such as `DECIMAL(65, 30)` mostly holds short numbers, whose smallest units would not be exact as reals.

@@ -50,7 +50,10 @@ final class DecimalTypes {
   private func common(_ expressions: [Expression], by combine: (Int, Int) -> Int = max)
     -> NumberType
   {
-    let types = expressions.map { self[$0] }
+    common(types: expressions.map { self[$0] }, by: combine)
+  }
+
+  private func common(types: [NumberType], by combine: (Int, Int) -> Int = max) -> NumberType {
     let scales = types.compactMap(\.scale)
     return NumberType(
       scale: scales.count == types.count ? min(scales.reduce(0, combine), Self.scaleMax) : nil,
@@ -107,15 +110,33 @@ final class DecimalTypes {
   }
 
   private func type(ofReference reference: Expression) -> NumberType {
-    switch names.origin(of: reference) {
-    case .expressions(let arms): return common(arms)
-    case let origin:
-      if let scale = columns.column(at: origin, names)?.scale {
-        return NumberType(scale: scale, isDeclared: true)
-      }
-      // The columns of a view's group.
-      let kind = kinds[reference]
-      return NumberType(scale: kind == .floating ? nil : 0, isDeclared: kind == .decimal)
+    let origin = names.origin(of: reference)
+    if let type = type(at: origin) { return type }
+    if let source = names.source(of: reference),
+      let type = type(ofColumn: names.tokens[reference.token].text, inStarsOf: source)
+    {
+      return type
     }
+    // The columns of a view's group.
+    let kind = kinds[reference]
+    return NumberType(scale: kind == .floating ? nil : 0, isDeclared: kind == .decimal)
+  }
+
+  private func type(at origin: NameResolver.Origin) -> NumberType? {
+    if case .expressions(let arms) = origin { return common(arms) }
+    return columns.column(at: origin, names)?.scale.map { NumberType(scale: $0, isDeclared: true) }
+  }
+
+  /// Follows a column into `SELECT * FROM a UNION ALL SELECT * FROM b`, where it has no single origin.
+  private func type(ofColumn name: String, inStarsOf source: Source) -> NumberType? {
+    guard let selects = names.subquery(of: source)?.query.selects, selects.count > 1 else {
+      return nil
+    }
+    let types = selects.compactMap { select -> NumberType? in
+      let stars = select.results.filter { $0.expression == nil }
+      let sources = stars.flatMap { names.sources(ofStar: $0, in: select) }
+      return sources.compactMap { names.origin(ofColumn: name, in: $0) }.first.flatMap(type(at:))
+    }
+    return types.isEmpty ? nil : common(types: types)
   }
 }
