@@ -27,7 +27,7 @@ extension Engine {
     }
     let streams =
       names.map { ($0, HistoryName.stream(of: $0)) }
-      + definition.joins.map { ($0.table, $0.stream) }
+      + definition.joins.map { ($0.table, HistoryName.stream(of: $0.stream)) }
     guard allNodesSupportTables else { return definition }
     definition.declaredTables = streams.compactMap { table, name in
       let columns = stream(named: name)?.spec.columns?.declared ?? []
