@@ -27,6 +27,19 @@ def test_spec_and_check(target):
     assert failed.code == 0 and failed.all("CONNECTION_STATUS")[0]["status"] == "FAILED"
 
 
+def test_declared_columns_and_null_fields_get_columns(target):
+    def streams(**types):
+        columns = {name: {"type": ["null", *kinds], "millrace": {"scale": 2}} for name, kinds in types.items()}
+        return [stream("append_dedup", columns=columns)]
+
+    target.write(state(1), streams=streams(id=["integer"], price=["number"], tags=["object", "string"]))
+    assert target.rows("SELECT id + 1, price + 1, tags FROM orders") == []
+    target.write(record({"id": 1, "price": 1.25, "later": None}), state(2), streams=streams(price=["string"]))
+    assert target.rows("SELECT id, price * 4 FROM orders WHERE later IS NULL") == [(1, 5)]
+    result = target.write(record({"id": 2, "later": 7}), state(3), streams=streams())
+    assert target.rows("SELECT later + 1 FROM orders WHERE id = 2") == [(8,)] and not result.gaps
+
+
 def test_a_record_that_is_sent_again_is_there_once(target):
     target.write(record({"id": 1}, id="a"), record({"id": 2}, id="b"), state(1))
     target.write(record({"id": 2}, id="b"), record({"id": 3}, id="c"), record({"id": 3}, id="c"), state(2))

@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
+from .marks import Marks, Name
 from .protocol import ConfigError, Output, RefreshRequired, gap_time_ms
 from .values import decode, json_text
 
@@ -16,7 +17,9 @@ HEARTBEAT_SECONDS = 10.0
 ROW_LIMIT_BYTES_MIN = 1024
 KEY_BYTES_MAX = 16 << 10  # more than the JSON of a key that a database can index
 ENVELOPE_BYTES = 256  # allowance for what a host adds to a record besides its key
-ROW_SKIPPED = "row_skipped"
+REREAD_PAUSE_SECONDS_MIN = 1.0
+ROW_SKIPPED, KEY_CHANGED = "row_skipped", "key_changed"
+UNREPAIRABLE_GAPS = {ROW_SKIPPED, KEY_CHANGED}
 REFRESH_STEPS = "set 'mirror' on the streams and call :reset"
 
 
@@ -103,11 +106,15 @@ class Checkpoints(RowSender):
     Invariant: a gap is saved no later than the position after its cause, and remains until its stream's state is
     cleared. A stream keeps one message of each kind, from the latest checkpoint with such a gap, so the state stays
     small. `gap_times` has the time of each message, and `gap_at` the latest of them.
+
+    A gap that a snapshot can repair makes its stream `outdated` instead, with the same invariant.
     """
 
     lsn: int
+    fails_by_default: bool
+    """Whether a gap that `on_gap: reread` cannot repair fails the run."""
 
-    def __init__(self, states: list[dict[str, Any]], config: Mapping[str, Any], output: Output) -> None:
+    def __init__(self, states: list[dict[str, Any]], config: Mapping[str, Any], output: Output, marks: Marks) -> None:
         super().__init__(config, output)
         saved: dict[str, Any] = next((state["global"] for state in states if state.get("type") == "GLOBAL"), {})
         self.saved_position: dict[str, Any] = saved.get("shared_state") or {}
@@ -120,8 +127,66 @@ class Checkpoints(RowSender):
             name: {**dict.fromkeys(self._gaps[name], int(state.get("gap_at", 0))), **state.get("gap_times", {})}
             for name, state in self.saved_streams.items()}
         self._unsaved_gaps: set[tuple[tuple[str, str], str]] = set()
-        self._fails_on_gap = config["on_gap"] == "fail"
+        self._rereads = config["on_gap"] == "reread"
+        self._fails_on_gap = self.fails_by_default if self._rereads else config["on_gap"] == "fail"
         self._has_new_gap_kind = False
+        self._next_reread_at = 0.0
+        self._repairing: set[Name] = set()
+        self.marks = marks
+        self.outdated: set[Name] = set()
+        """The streams that wait for a new snapshot. Their changes are still sent."""
+
+    def resume(self, table: SourceTable) -> None:
+        """Takes over the unfinished snapshot and the gaps in a stream's saved state."""
+        name = table.schema, table.name
+        state = self.saved_streams[name]
+        if state.get("mark") and name in self.marks.requested:
+            self.marks.open.add(name)
+        if state["snapshot"] == "outdated":
+            self.outdate(table)
+        if state.get("mark") == "repair":
+            self._repairing.add(name)
+            if name not in self.marks.open:
+                self.gap(table, "changes_missing", f"Deletes of {table.title} may be missing, because the host stopped"
+                                                   " accepting snapshots of its stream during a repair")
+        if self.repairs(table):
+            for kind in self._gaps[name].keys() - UNREPAIRABLE_GAPS:
+                del self._gap_times_ms[name][kind]
+                self.gap(table, kind, self._gaps[name].pop(kind))
+
+    def repairs(self, table: SourceTable) -> bool:
+        """Whether a gap in `table` is repaired with a new snapshot."""
+        return self._rereads and (table.schema, table.name) in self.marks.requested
+
+    def is_outdated(self, table: SourceTable) -> bool:
+        return (table.schema, table.name) in self.outdated
+
+    def outdate(self, table: SourceTable) -> None:
+        """Schedules a new snapshot. Views hold back the stream's changes from the next state on."""
+        if not self.is_outdated(table):
+            self.outdated.add((table.schema, table.name))
+            self.marks.start((table.schema, table.name))
+
+    def start_snapshot(self, table: SourceTable) -> None:
+        """Notes that all rows will be sent after the next state, so that earlier records no longer prove a row."""
+        self.outdated.discard((table.schema, table.name))
+        self.marks.start((table.schema, table.name))
+
+    def complete_snapshots(self, names: Iterable[Name]) -> None:
+        """Sends a state that ends the snapshots of these streams, which must equal their tables at `lsn`."""
+        for name in sorted(set(names) - self.outdated):
+            self.marks.complete(name)
+            self._repairing.discard(name)
+        if self.marks.has_unsent:
+            self.send()
+
+    @property
+    def is_reread_due(self) -> bool:
+        return bool(self.outdated) and time.monotonic() >= self._next_reread_at
+
+    def postpone_rereads(self, seconds: float = 0.0) -> None:
+        """Lets gaps accumulate, so that one snapshot repairs many."""
+        self._next_reread_at = time.monotonic() + max(seconds, REREAD_PAUSE_SECONDS_MIN)
 
     def position_state(self) -> dict[str, Any]:
         raise NotImplementedError
@@ -131,8 +196,13 @@ class Checkpoints(RowSender):
         raise NotImplementedError
 
     def gap(self, table: SourceTable, kind: str, message: str) -> None:
-        self._output.warn_once(message)
+        """The first sentence of `message` is the cause, and the others describe the effect without a repair."""
         name = table.schema, table.name
+        if kind not in UNREPAIRABLE_GAPS and self.repairs(table):
+            self._output.warn_once(f"{message.partition('. ')[0]}. A new snapshot repairs the stream")
+            self._repairing.add(name)
+            return self.outdate(table)
+        self._output.warn_once(message)
         gaps = self._gaps.setdefault(name, {})
         self._has_new_gap_kind |= kind not in gaps
         if (name, kind) not in self._unsaved_gaps:
@@ -149,7 +219,7 @@ class Checkpoints(RowSender):
     @property
     def is_due(self) -> bool:
         """Whether a state should be sent at the next opportunity."""
-        return self._records >= RECORDS_MAX or self._bytes >= BYTES_MAX or self._has_new_gap_kind
+        return self._records >= RECORDS_MAX or self._bytes >= BYTES_MAX or self._has_new_gap_kind or self.marks.has_unsent
 
     def send(self) -> None:
         """Sends a state that covers all earlier records. Then raises ConfigError if `on_gap` forbids continuing."""
@@ -159,7 +229,12 @@ class Checkpoints(RowSender):
                 times = self._gap_times_ms[schema, name]
                 state.update(gaps=gaps, gap_times=times, gap_at=max(times.values()))
                 failures += [message for kind, message in gaps.items() if kind != ROW_SKIPPED]
+            if (schema, name) in self.outdated:
+                state["snapshot"] = "outdated"
+            if (schema, name) in self.marks.open:
+                state["mark"] = "repair" if (schema, name) in self._repairing else "snapshot"
             streams.append({"stream_descriptor": {"name": name, "namespace": schema}, "stream_state": state})
+        self.marks.flush()
         self._output.state({"type": "GLOBAL", "sourceStats": {"recordCount": float(self._records)},
                             "global": {"shared_state": self.position_state(), "stream_states": streams}})
         self._records = self._bytes = 0

@@ -46,6 +46,7 @@ class Stream:
     keeps_versions: bool = False  # each version of a change stream's row is meant to have its own primary key
     ends_at_tail: bool = False  # the stream is complete only when all of its shards have been read to their end
     reports_empty: bool = False  # the host wants an EMPTY trace if the run starts with an empty table
+    columns: dict | None = None  # the declared JSON schemas; if set, a field that is only null also gets a column
 
     @classmethod
     def of(cls, configured: dict) -> Stream:
@@ -76,7 +77,8 @@ class Stream:
                    is_ordered=host.get("shards") == 1, has_dead_letters=bool(host.get("rejects")),
                    row_source=repr((host["table"], key)) if key and host.get("table") else None,
                    restore=host.get("restore"), keeps_versions=bool(host.get("keeps_versions")),
-                   ends_at_tail=bool(host.get("ends_at_tail")), reports_empty=bool(host.get("reports_empty")))
+                   ends_at_tail=bool(host.get("ends_at_tail")), reports_empty=bool(host.get("reports_empty")),
+                   columns=host.get("columns"))
 
 
 class Streams(dict):

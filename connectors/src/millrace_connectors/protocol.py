@@ -142,6 +142,10 @@ class Output:
         descriptor = {"name": stream} if namespace is None else {"name": stream, "namespace": namespace}
         self._trace("STREAM_STATUS", "stream_status", {"stream_descriptor": descriptor, "status": status})
 
+    def table_trace(self, kind: str, stream: str, namespace: str, members: dict) -> None:
+        """Sends a TRACE of type SNAPSHOT or COLUMNS, which are Millrace extensions."""
+        self._trace(kind, kind.lower(), {"stream_descriptor": {"name": stream, "namespace": namespace}, **members})
+
     def gap(self, message: str, at_ms: int, cause: str | None = None) -> None:
         """Sends a TRACE of type GAP at once. This Millrace extension reports that a copy differs from its input."""
         now_ms = time.time_ns() // 1_000_000

@@ -104,6 +104,10 @@ class Table:
             type = self.type_of_schema(member_schema if isinstance(member_schema, dict) else {})
             if type is not None:
                 self.column(member, type)
+        for member, member_schema in (stream.columns or {}).items():
+            # A new key column would hide that the existing rows lack the key.
+            if member not in stream.key or not self.has_rows(self.current):
+                self.column(member, self.type_of_column(member_schema))
         if self.has_key_columns():
             self.ensure_key(self.current)
         self.checksum.ensure()
@@ -319,6 +323,11 @@ class Table:
             self.members[member] = name
         return name
 
+    def type_of_column(self, schema: dict) -> str:
+        """The type for a declared column. Text stands in for an unknown type, and changes with the first values."""
+        type = self.type_of_schema(schema)
+        return self.type_of_schema({"type": "object" if "type" in schema else "string"}) if type is None else type
+
     @property
     def tables(self) -> tuple:
         """All tables that must have the same columns."""
@@ -436,6 +445,8 @@ class Table:
                 self.column_for(member, values, kinds)
             elif (name := self.name_of(member)) in self.columns:
                 self.column(member, self.columns[name])
+            elif self.stream.columns is not None and not (self.stream.key and member == DELETED_AT):
+                self.column(member, self.type_of_column({}))
         self.checksum.ensure()
         return fields
 

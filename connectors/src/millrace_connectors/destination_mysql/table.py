@@ -258,6 +258,12 @@ class MySQLTable(Table):
     def type_of_schema(self, schema: dict[str, Any]) -> str | None:
         return type_for_schema(schema, fields.SCHEMA_TYPES)
 
+    def type_of_column(self, schema: dict[str, Any]) -> str:
+        found = super().type_of_column(schema)
+        if found != fields.INTEGER or "number" not in schema["type"]:
+            return found
+        return fields.DECIMALS[min(schema.get("millrace", {}).get("scale", 0), fields.SCALE_MAX)]
+
     def columns_of(self, table: Name) -> dict[str, str]:
         columns = {}
         for name, column_type, *_, comment in self._definitions(table):

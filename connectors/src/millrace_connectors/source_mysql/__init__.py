@@ -7,10 +7,11 @@ from typing import Any
 
 from .. import protocol
 from ..cdc import RowSender, config_for_run
+from ..marks import Marks
 from ..mysql import Config, explained
 from ..protocol import ConfigError, Connector, Output
 from . import cascades, server, snapshot
-from .capture import capture
+from .capture import Capture
 from .tables import readable_tables, require_table
 from .wire import connect
 
@@ -44,7 +45,8 @@ class SourceMySQL(Connector):
                 if mode == "full_refresh":
                     snapshot.read_all(connection, table, RowSender(config, output))
             if captured := [table for table, mode in streams if mode != "full_refresh"]:
-                capture(connection, config_for_run(config, catalog), captured, state, output)
+                marks = Marks(zip(catalog["streams"], (table for table, _ in streams)), output)
+                Capture(connection, config_for_run(config, catalog), captured, state, output, marks).run()
             for table, _ in streams:
                 output.stream_status(table.name, table.schema, "COMPLETE")
 

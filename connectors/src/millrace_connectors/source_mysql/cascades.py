@@ -55,4 +55,4 @@ def causes(connection: Connection, table: Table) -> set[Cause]:
 def warnings(connection: Connection, table: Table) -> list[str]:
     parents = sorted({quote(cause.schema, cause.name) for cause in causes(connection, table)})
     return [f"Changes of {parent} can cascade to {table.title}. The server does not log cascades, so each such change"
-            " causes a gap." for parent in parents]
+            " causes a gap, after which the whole table must be read again." for parent in parents]

@@ -43,7 +43,7 @@ class Changes:
         self._awaits_commit = False
         self._committed_at = self._xa_id = ""
         self._lsn = 0
-        self.is_in_transaction = self.needs_snapshot = False
+        self.is_in_transaction = False
         for name in self._tables:
             self._reload(name)
 
@@ -99,8 +99,11 @@ class Changes:
 
     def _missing(self, table: Table, cause: str) -> None:
         if self._is_after_snapshot(table):
-            self._progress.gap(table, "changes_missing",
-                               f"Changes of {table.title} may be missing, because {cause}")
+            self._gap(table, "changes_missing", f"Changes of {table.title} may be missing, because {cause}")
+
+    def _gap(self, table: Table, kind: str, message: str) -> None:
+        self._changed_titles.add(table.title)  # a snapshot that repairs the gap must include this transaction
+        self._progress.gap(table, kind, message)
 
     def _reload(self, name: Name) -> Table:
         """Loads the current definition. A dropped table keeps its last one, because its DROP is still to be read."""
@@ -109,6 +112,7 @@ class Changes:
         if table.problems:
             raise ConfigError(" ".join(table.problems))
         self._formats.pop(name, None)
+        self._progress.marks.declare(table)
         for cause in cascades.causes(self._connection, table):
             self._cascades.setdefault(self._name(cause.schema, cause.name), set()).add((name, cause.column))
         return table
@@ -203,7 +207,10 @@ class Changes:
             for effect, schema, name in statement.targets():
                 target = self._name(schema, name or "")
                 for dependent in {dependent for dependent, _ in self._cascades.get(target, ())}:
-                    self._reload(dependent)
+                    if effect is Effect.UNLOGGED_DML:
+                        self._apply(effect, self._tables[dependent])
+                    else:
+                        self._reload(dependent)
                 for candidate, table in self._tables.items():
                     if target in (candidate, (candidate[0], "")) and self._is_after_snapshot(table):
                         self._apply(effect, table if effect is Effect.UNLOGGED_DML else self._reload(candidate))
@@ -226,18 +233,17 @@ class Changes:
         if effect is Effect.UNLOGGED_DML:
             self._missing(table, "a client wrote to the database while its binlog_format was not ROW")
         elif effect is Effect.TRUNCATES:
-            self._progress.gap(table, "truncated", f"{table.title} was truncated. No deletes are sent, because the"
-                                                   " binary log does not list the removed rows")
+            self._gap(table, "truncated", f"{table.title} was truncated. No deletes are sent, because the binary log"
+                                          " does not list the removed rows")
         elif effect is not Effect.KEEPS_ROWS:
             self._progress.adopt_key(table)
             if effect is Effect.REPLACES_ROWS:
-                self._progress.gap(table, "table_changed", f"{table.title} was dropped, renamed or replaced, or DDL"
-                                                           " removed rows from it. No deletes are sent")
+                self._gap(table, "table_changed", f"{table.title} was dropped, renamed or replaced, or DDL removed rows"
+                                                  " from it. No deletes are sent")
             if table.key:
                 self._output.log("INFO", f"Copying {table.title} again, because DDL may have changed its rows")
-                self._progress[table].snapshot = "outdated"
+                self._progress.outdate(table)
                 self._changed_titles.add(table.title)
-                self.needs_snapshot = True
             else:
-                self._progress.gap(table, "table_changed", f"DDL changed the rows of {table.title}, which cannot be"
-                                                           " sent again because the table has no key")
+                self._gap(table, "table_changed", f"DDL changed the rows of {table.title}, which cannot be sent again"
+                                                  " because the table has no key")

@@ -4,7 +4,8 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Literal
 
-from ..cdc import Checkpoints
+from ..cdc import KEY_CHANGED, Checkpoints
+from ..marks import Marks
 from ..mysql import Config
 from ..protocol import Output
 from .binlog import Position
@@ -17,7 +18,7 @@ class StreamProgress:
     """The snapshot includes every change before this position. All later changes are sent from the log."""
     key_signature: str
     snapshot: Literal["running", "complete", "outdated"] = "running"
-    """A snapshot is outdated after DDL has changed the rows. It is repeated when the run has caught up with the log."""
+    """A snapshot is outdated after the rows have changed without records. See `Checkpoints.outdated`."""
     last_key: list[str] = field(default_factory=list)
     """The key of the last row that a running snapshot has sent, as the hexadecimal text of each column."""
 
@@ -29,8 +30,10 @@ class Progress(Checkpoints):
     transaction to its LSN and the titles of the tables that it changed.
     """
 
-    def __init__(self, states: list[Any], config: Config, output: Output, tables: list[Table]) -> None:
-        super().__init__(states, config, output)
+    fails_by_default = True
+
+    def __init__(self, states: list[Any], config: Config, output: Output, marks: Marks, tables: list[Table]) -> None:
+        super().__init__(states, config, output, marks)
         self.streams = {
             (table.schema, table.name): StreamProgress(*(state[one.name] for one in fields(StreamProgress)))
             for table in tables if (state := self.saved_streams.get((table.schema, table.name)))}
@@ -38,6 +41,11 @@ class Progress(Checkpoints):
         self.advance(Position(saved.get("file", ".0"), saved.get("offset", 0)), saved.get("file_identity", ""))
         self.commit_lsn = int(saved.get("commit_lsn", 0))
         self.prepared: dict[str, tuple[int, list[str]]] = saved.get("prepared", {})
+        for table in tables:
+            if (table.schema, table.name) in self.streams:
+                self.resume(table)
+            else:
+                self.start_snapshot(table)
 
     def __getitem__(self, table: Table) -> StreamProgress:
         return self.streams[table.schema, table.name]
@@ -46,17 +54,19 @@ class Progress(Checkpoints):
         self.position, self.lsn, self.file_identity = position, position.lsn, file_identity
 
     def needs_snapshot(self, table: Table) -> bool:
-        return (table.schema, table.name) not in self.streams or self[table].snapshot == "running"
+        """Whether the stream is new, or has a snapshot that can continue."""
+        return (table.schema, table.name) not in self.streams or (
+            self[table].snapshot == "running" and not self.is_outdated(table))
 
-    def outdated_streams(self) -> list[StreamProgress]:
-        return [stream for stream in self.streams.values() if stream.snapshot == "outdated"]
+    def copied_streams(self) -> list[tuple[str, str]]:
+        return [name for name, stream in self.streams.items() if stream.snapshot == "complete"]
 
     def adopt_key(self, table: Table) -> None:
         """Reports a gap if the key of `table` is not the one that earlier records had."""
         stream = self[table]
         if stream.key_signature != table.key_signature:
-            self.gap(table, "table_changed", f"The key of {table.title} changed from ({stream.key_signature}) to"
-                                             f" ({table.key_signature})")
+            self.gap(table, KEY_CHANGED, f"The key of {table.title} changed from ({stream.key_signature}) to"
+                                         f" ({table.key_signature})")
             stream.key_signature, stream.last_key = table.key_signature, []
 
     def position_state(self) -> dict[str, Any]:

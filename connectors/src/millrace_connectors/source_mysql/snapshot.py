@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import datetime
 import decimal
+import math
 import time
 from collections.abc import Iterator, Sequence
 
@@ -20,6 +21,18 @@ from .tables import Table, require_table
 BEGIN = "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY"
 LOCK_SECONDS_MAX = 2
 VISIBLE_SECONDS_MAX = 60
+SLICE_ROWS = 20_000
+
+
+class TablesInUse(TransientError):
+    """A snapshot cannot start, because its tables could not be locked."""
+
+
+def begin(connection: Connection, config: Config, tables: list[Table], progress: Progress) -> Position:
+    """Starts a transaction that sees exactly the changes of `tables` before the returned position."""
+    if is_mariadb(connection):
+        return begin_on_mariadb(connection, progress.commit_lsn)
+    return begin_on_mysql(connection, config, tables)
 
 
 def begin_on_mariadb(connection: Connection, lsn_min: int) -> Position:
@@ -36,7 +49,7 @@ def begin_on_mariadb(connection: Connection, lsn_min: int) -> Position:
                          " semi-synchronous replicas")
 
 
-def begin_on_mysql(connection: Connection, config: Config, table: Table) -> Position:
+def begin_on_mysql(connection: Connection, config: Config, tables: list[Table]) -> Position:
     """MySQL does not report a snapshot's position, so a second connection holds off writers while it is read.
 
     Waiting for a READ lock delays no other client, but overlapping writers can starve it. A WRITE lock has priority.
@@ -45,25 +58,24 @@ def begin_on_mysql(connection: Connection, config: Config, table: Table) -> Posi
         query(locker, f"SET lock_wait_timeout = {LOCK_SECONDS_MAX}")
         for mode in ("READ", "WRITE"):
             try:
-                query(locker, f"LOCK TABLES {table.title} {mode}")
+                query(locker, "LOCK TABLES " + ", ".join(f"{table.title} {mode}" for table in tables))
             except pymysql.Error as error:
-                if error_code(error) != ER.LOCK_WAIT_TIMEOUT:
+                if error_code(error) not in (ER.LOCK_WAIT_TIMEOUT, ER.LOCK_DEADLOCK):
                     raise
             else:
                 query(connection, BEGIN)
                 position = server.log_end(locker)
                 query(locker, "UNLOCK TABLES")
                 return position
-    raise TransientError(f"The snapshot of {table.title} cannot start, because a transaction has used the table for"
-                         f" more than {LOCK_SECONDS_MAX} s. The next run tries again")
+    raise TablesInUse(f"The snapshot of {', '.join(table.title for table in tables)} cannot start, because a transaction"
+                      f" has used the table for more than {LOCK_SECONDS_MAX} s. The connector tries again")
 
 
 def copy_tables(connection: Connection, config: Config, tables: list[Table], progress: Progress) -> None:
     """Starts or resumes the snapshots of `tables`."""
-    if is_mariadb(connection):
-        return copy_at(begin_on_mariadb(connection, progress.commit_lsn), connection, config, tables, progress)
-    for table in tables:  # locking several tables could deadlock with a transaction that writes to two of them
-        copy_at(begin_on_mysql(connection, config, table), connection, config, [table], progress)
+    # Locking several tables could deadlock with a transaction that writes to two of them.
+    for group in [tables] if is_mariadb(connection) else [[table] for table in tables]:
+        copy_at(begin(connection, config, group, progress), connection, config, group, progress)
 
 
 def copy_at(position: Position, connection: Connection, config: Config, tables: list[Table], progress: Progress
@@ -76,12 +88,19 @@ def copy_at(position: Position, connection: Connection, config: Config, tables: 
     if not progress.streams:
         progress.advance(position, server.file_identity(config, position.file))
     for table in tables:
-        progress.streams.setdefault((table.schema, table.name), StreamProgress(position.lsn, table.key_signature))
+        name = table.schema, table.name
+        stream = progress.streams.setdefault(name, StreamProgress(position.lsn, table.key_signature))
+        stream.lsn = max(stream.lsn, progress.lsn)
+        if name in progress.marks.requested - progress.marks.open:  # the snapshot began without a mark
+            stream.last_key = []
+        if not stream.last_key:
+            progress.start_snapshot(table)
     progress.send()  # before any record, so that a host that keeps records also gets their deletes
     query(connection, "SAVEPOINT unlocked")
     for table in tables:
         table = require_table(connection, table.schema, table.name)
         progress.adopt_key(table)
+        progress.marks.declare(table)
         if not table.key:
             progress[table].lsn = position.lsn
         copy_table(connection, table, progress)
@@ -89,21 +108,27 @@ def copy_at(position: Position, connection: Connection, config: Config, tables: 
     query(connection, "COMMIT")
 
 
-def copy_table(connection: Connection, table: Table, progress: Progress) -> None:
+def copy_table(connection: Connection, table: Table, progress: Progress, deadline: float = math.inf) -> None:
+    """Sends the rows after the stream's last key. Stops soon after `deadline` if the snapshot can continue later."""
     stream = progress[table]
     now = datetime.datetime.now(datetime.timezone.utc)
-    emitted_at = int(now.timestamp() * 1000)
-    clauses = ""
-    if table.is_resumable:
-        where = after_key(table, stream.last_key)
-        clauses = f"FORCE INDEX (PRIMARY) WHERE {where} ORDER BY {', '.join(map(quote, table.key))}"
-    for records, last_key in read_rows(connection, table, clauses, change_fields(stream.lsn, now.isoformat())):
-        for record in records:
-            progress.record(table, record, emitted_at)
-        if table.key and progress.is_due:
-            stream.last_key = last_key
-            progress.send()
-    stream.snapshot, stream.last_key = "complete", []
+    emitted_at, ending = int(now.timestamp() * 1000), change_fields(stream.lsn, now.isoformat())
+    is_sliced = table.is_resumable and deadline < math.inf
+    while stream.snapshot == "running":
+        clauses, count = "", 0
+        if table.is_resumable:
+            where = after_key(table, stream.last_key)
+            clauses = f"FORCE INDEX (PRIMARY) WHERE {where} ORDER BY {', '.join(map(quote, table.key))}"
+        for records, last_key in read_rows(connection, table, clauses + f" LIMIT {SLICE_ROWS}" * is_sliced, ending):
+            for record in records:
+                progress.record(table, record, emitted_at)
+            count, stream.last_key = count + len(records), last_key
+            if table.key and progress.is_due:
+                progress.send()
+        if not is_sliced or count < SLICE_ROWS:
+            stream.snapshot, stream.last_key = "complete", []
+        elif time.monotonic() > deadline:
+            break
     progress.send()
 
 

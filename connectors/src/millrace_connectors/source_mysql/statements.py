@@ -26,6 +26,11 @@ KEEPS_ROWS = re.compile(
 REPLACES_ROWS = re.compile(r"(DROP|TRUNCATE|EXCHANGE|CONVERT) (PARTITION|TABLE)\b|(DISCARD|IMPORT)\b"
                            r"|ENGINE (= )?BLACKHOLE\b")
 DML = {"INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "SELECT", "WITH", "DO", "CALL"}
+CHECKSUM = re.compile(
+    r"(REPLACE INTO|UPDATE|DELETE FROM) \S+ (\. \S+ )?("
+    r"\( DB , TBL , CHUNK , CHUNK_INDEX , LOWER_BOUNDARY , UPPER_BOUNDARY , THIS_CNT , THIS_CRC \) SELECT "
+    r"|SET CHUNK_TIME = [^,]+ , (MASTER|SOURCE)_CRC = |WHERE DB = \? AND TBL = \?$)")
+"""The statements with which pt-table-checksum writes its results. They change only the table that they name first."""
 
 
 class Effect(enum.Enum):
@@ -95,6 +100,9 @@ class Statement:
             elif verbs == ["DROP"] and self._accept("INDEX") and self._table()[1].upper() == "PRIMARY":
                 self._accept("ON")
                 yield Target(Effect.REWRITES_ROWS, *self._table())
+        elif CHECKSUM.match(" ".join(self.words)):
+            self._skip("REPLACE", "INTO", "UPDATE", "DELETE", "FROM")
+            yield Target(Effect.UNLOGGED_DML, *self._table())
         elif self._skip(*DML):
             # Triggers, views and functions can change tables that the statement does not name.
             qualifiers = {unquote(self.tokens[index - 1]) for index, word in enumerate(self.words) if word == "."}

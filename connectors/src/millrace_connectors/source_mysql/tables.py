@@ -8,6 +8,7 @@ import pymysql
 from pymysql.constants import ER
 
 from ..cdc import CHANGE_PROPERTIES
+from ..marks import column_schema
 from ..mysql import Connection, error_code, query, quote
 from ..protocol import ConfigError
 from . import values
@@ -23,6 +24,8 @@ class Column(NamedTuple):
     type_name: str
     declaration: str
     type: values.Type
+    scale: int | None
+    ignores_case: bool
 
 
 class Table(NamedTuple):
@@ -49,12 +52,16 @@ class Table(NamedTuple):
 
         return ", ".join(f"{quote(name)} {kind(self.columns[name])}" for name in self.key)
 
+    @property
+    def properties(self) -> dict[str, Any]:
+        return {name: column_schema(column.type.schema, column.declaration, column.scale, column.ignores_case)
+                for name, column in self.columns.items()}
+
     def stream(self) -> dict[str, Any]:
-        properties = {name: column.type.schema for name, column in self.columns.items()}
         return {"name": self.name, "namespace": self.schema, "supported_sync_modes": ["full_refresh", "incremental"],
                 "source_defined_primary_key": [[name] for name in self.key], "source_defined_cursor": True,
                 "default_cursor_field": ["_ab_cdc_lsn"],
-                "json_schema": {"type": "object", "properties": {**properties, **CHANGE_PROPERTIES}}}
+                "json_schema": {"type": "object", "properties": {**self.properties, **CHANGE_PROPERTIES}}}
 
 
 def create_statement(connection: Connection, schema: str, name: str) -> str:
@@ -82,13 +89,15 @@ def load_table(connection: Connection, schema: str, name: str) -> Table | None:
                                  f" WHERE table_schema = %s AND table_name = %s {more}", [schema, name])
 
     columns, problems = {}, []
-    for column, type_name, declaration, charset in describe(
-            "columns", "column_name, data_type, column_type, character_set_name", "ORDER BY ordinal_position"):
+    for column, type_name, declaration, charset, collation, scale in describe(
+            "columns", "column_name, data_type, column_type, character_set_name, collation_name, numeric_scale",
+            "ORDER BY ordinal_position"):
         if type_name == "longtext" and f"CHECK (json_valid({quote(column)}))" in definition:
             type_name = "json"
         is_binary = type_name in ("enum", "set") and charset in (None, "binary")
         value_type = values.BINARY if is_binary else values.TYPES.get(type_name, values.BINARY)
-        columns[column] = Column(type_name, declaration, value_type)
+        columns[column] = Column(type_name, declaration, value_type, int(scale) if type_name == "decimal" else None,
+                                 value_type is values.TEXT and "_ci" in (collation or ""))
         if UNSUPPORTED_COLUMN.search(declaration):
             problems.append(f"The column {quote(column)} of {title} has the unsupported storage format {declaration}."
                             " Convert it with ALTER TABLE, or use full refresh.")

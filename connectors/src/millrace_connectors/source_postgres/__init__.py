@@ -6,6 +6,7 @@ import sys
 
 from .. import protocol
 from ..cdc import RowSender, config_for_run
+from ..marks import Marks
 from ..protocol import ConfigError, Connector, Output
 from . import history, problems, replication
 from .capture import capture
@@ -78,7 +79,7 @@ class SourcePostgres(Connector):
                         read_since(connection, table, configured, state, RowSender(config, output), output)
             captured = [table for configured, table in streams if configured["sync_mode"] == "incremental"]
             if captured and config["replication"]["method"] == "cdc":
-                capture(config_for_run(config, catalog), captured, state, output)
+                capture(config_for_run(config, catalog), captured, state, output, Marks(streams, output))
             for _, table in streams:
                 output.stream_status(table.name, table.schema, "COMPLETE")
 
@@ -93,7 +94,7 @@ def check_queried_streams(connection, config: dict, streams: list, state: list, 
     if is_cdc and tables:
         # A host may fall back to full refresh when a captured table loses its replica identity.
         catalog = Catalog(connection, config["replication"]["publication"], [table.oid for table in tables])
-        progress = Progress(state, config, output)
+        progress = Progress(state, config, output, Marks([], output))
         for table in tables:
             definition = catalog.definitions.get(table.oid)
             if progress[table] and not table.has_identity and definition and catalog.published_as(definition):

@@ -4,7 +4,8 @@ from __future__ import annotations
 import time
 from typing import Callable
 
-from ..cdc import send_changes
+from ..cdc import KEY_CHANGED, send_changes
+from ..marks import Marks
 from ..protocol import ConfigError, Output, TransientError
 from . import history, publication, replication
 from .changes import Changes
@@ -21,14 +22,22 @@ POLL_TIME_SHARE = 0.05
 """The largest share of its time that a following run spends on polling the catalogs for DDL."""
 UNPUBLISHED_SECONDS = 30.0
 """How long a following run leaves a table out of the publication, so that it does not interfere with a migration."""
+SLICE_SECONDS = 1.0
+"""How long outdated tables are read before the changes of all tables are sent again."""
+REREAD_ROUNDS_MAX = 3
+"""How often a run without `follow` starts snapshots of outdated tables. The next run repairs later gaps."""
 
 
-def capture(config: dict, tables: list[Table], states: list, output: Output) -> None:
+def capture(config: dict, tables: list[Table], states: list, output: Output, marks: Marks) -> None:
     """Reads `tables` from where `states` left off."""
     with connect(config) as connection:
         replication.check_server(connection, config["replication"]["slot"])
         replication.lock(connection, config["replication"]["slot"])
-        Capture(connection, config, tables, Progress(states, config, output), output).run()
+        run = Capture(connection, config, tables, Progress(states, config, output, marks), output)
+        try:
+            run.run()
+        finally:
+            run.close_log()
 
 
 class Capture:
@@ -46,21 +55,35 @@ class Capture:
         self.tables = tables
         self.deadline = float("inf")
         self.next_poll = 0.0
+        self.log: tuple[LogReader, Changes] | None = None
         self.inspect()
 
     def run(self) -> None:
         self.prepare()
         follow_end = self.progress.lsn + (self.config["follow_megabytes_max"] << 20)
         self.progress.send()  # before any record, so that a host that keeps records also gets their deletes
-        self.copy()
+        self.copy(self.copying_tables())
         self.reconcile()
-        if not self.config["follow"]:
-            return self.read_log(replication.written_lsn(self.connection))
-        self.deadline = time.monotonic() + self.config["follow_minutes_max"] * 60
+        if self.config["follow"]:
+            return self.follow(follow_end)
+        self.read_log(replication.written_lsn(self.connection))
+        self.finish_snapshots()
+        for _ in range(REREAD_ROUNDS_MAX):
+            if self.progress.outdated:
+                self.restart_outdated()
+                self.finish_snapshots()
+
+    def follow(self, end: int) -> None:
+        progress = self.progress
+        self.deadline = min(self.deadline, time.monotonic() + self.config["follow_minutes_max"] * 60)
         while True:
-            self.read_log(follow_end, lambda: time.monotonic() > self.deadline or self.poll())
-            if self.progress.lsn >= follow_end or time.monotonic() > self.deadline:
-                return
+            if progress.is_reread_due:
+                self.restart_outdated()
+            self.advance_snapshots()
+            if not self.copying_tables():
+                self.read_log(end, lambda: time.monotonic() > self.deadline or self.poll() or progress.is_reread_due)
+            if progress.lsn >= end or time.monotonic() > self.deadline:
+                return self.finish_snapshots()
             self.reconcile()
 
     def inspect(self) -> None:
@@ -69,6 +92,8 @@ class Capture:
         self.tables, self.catalog = publication.load(self.connection, self.config, self.tables)
         publication.verify(self.connection, self.catalog, self.tables)
         self.fingerprints = {table.oid: fingerprint(self.catalog, table) for table in self.tables}
+        for table in self.tables:
+            self.progress.marks.declare(table)
         self.output.warn_once(describe(publication_warnings(self.catalog)))
         self.next_poll = started + max(POLL_SECONDS_MIN, (time.monotonic() - started) / POLL_TIME_SHARE)
 
@@ -83,6 +108,9 @@ class Capture:
         self.publish()  # before the slot is created, because the slot's WAL must contain the publication
         slot = replication.Slot(self.connection, self.config["replication"]["slot"])
         fresh = [table for table in self.tables if progress[table] is None]
+        for table in self.tables:
+            if progress[table]:
+                progress.resume(table)
         for table in fresh:
             if table.oid in known:
                 progress.gap(table, "changes_missing",
@@ -105,6 +133,7 @@ class Capture:
             lsn = replication.settled_lsn(self.connection, self.output)
             for table in fresh:
                 progress.start(table, lsn).fingerprint = self.fingerprints[table.oid]
+                progress.start_snapshot(table)
             if len(fresh) == len(self.tables):
                 progress.lsn, progress.last_commit = lsn, None
         progress.server = server
@@ -114,6 +143,9 @@ class Capture:
             saved = stream.fingerprint or now
             if (saved.key_numbers, saved.column_definitions) != (now.key_numbers, now.column_definitions):
                 stream.key = []  # an interrupted copy starts again, because the order of the key may have changed
+            lacks_mark = (table.schema, table.name) in progress.marks.requested - progress.marks.open
+            if lacks_mark and progress.is_copying(table) and not stream.partitions:
+                progress.restart(table)
 
     def can_resume(self, table: Table) -> bool:
         """Whether the table is still in the publication that the saved state was read from."""
@@ -137,9 +169,45 @@ class Capture:
             if stream.fingerprint and stream.fingerprint.publication_version == version:
                 stream.fingerprint = stream.fingerprint._replace(publication_version=self.catalog.publication.version)
 
-    def copy(self) -> None:
+    def copying_tables(self) -> list[Table]:
+        return [table for table in self.tables if self.progress.is_copying(table)]
+
+    def copy(self, tables: list[Table], deadline: float = float("inf")) -> None:
+        for table in tables:
+            copy_table(self.connection, table, self.progress, deadline)
+
+    def restart_outdated(self) -> None:
+        self.reconcile_now()
         for table in self.tables:
-            copy_table(self.connection, table, self.progress)
+            if self.progress.is_outdated(table):
+                self.progress.restart(table)
+        self.progress.send()
+        self.progress.postpone_rereads()
+
+    def advance_snapshots(self) -> None:
+        """Copies for a short time and catches up with the WAL, which completes the snapshots that were fully read."""
+        progress = self.progress
+        self.copy(self.copying_tables(), time.monotonic() + SLICE_SECONDS)
+        if self.copied_streams():
+            self.reconcile_now()  # the WAL does not show the DDL that ran during the copy
+        elif not self.copying_tables():
+            return
+        elif self.poll():
+            self.reconcile()
+        copied = self.copied_streams()
+        # A copied row can be as new as the WAL's current end.
+        self.read_log((replication.durable_lsn if copied else replication.written_lsn)(self.connection))
+        progress.complete_snapshots(copied)
+
+    def copied_streams(self) -> list[tuple]:
+        """The streams whose marked snapshot only waits for the WAL."""
+        waiting = self.progress.marks.open - self.progress.outdated
+        return [(table.schema, table.name) for table in self.tables if (table.schema, table.name) in waiting
+                and self.progress[table].is_complete and self.fingerprints[table.oid].membership]
+
+    def finish_snapshots(self) -> None:
+        while self.copying_tables() or self.copied_streams():
+            self.advance_snapshots()
 
     def poll(self) -> bool:
         """Whether DDL has changed a fingerprint. Reads the catalogs only when a poll is due."""
@@ -165,26 +233,58 @@ class Capture:
         changed = self.changed_tables()
         if not changed:
             return
+        progress = self.progress
+        self.close_log()
+        for table in filter(progress.repairs, changed):
+            drift = self.drift(table)
+            if drift.warnings or drift.copied_partitions:
+                progress.outdate(table)  # before the changes that follow the DDL
         # Older changes go first. Otherwise their deletes would be lost, or they would overwrite the copied rows.
         self.read_log(replication.durable_lsn(self.connection))
+        copied, must_settle = [], False
         for table in changed:
-            stream = self.progress[table]
-            drift = compare(stream.fingerprint, self.catalog, table) if stream.fingerprint else Drift()
+            stream, drift = progress[table], self.drift(table)
+            if drift.key_warning:
+                progress.gap(table, KEY_CHANGED, drift.key_warning)
             for warning in drift.warnings:
-                self.progress.gap(table, "table_changed", warning)
+                progress.gap(table, "table_changed", warning)
             if drift.copied_partitions:
                 self.output.log("INFO", f"Copying the partitions that were attached to {table.title}")
-            if drift.copies_table or drift.copied_partitions:
-                stream = self.progress.start(table, self.progress.lsn)
-                stream.partitions = drift.copied_partitions
             stream.fingerprint = self.fingerprints[table.oid]
-        if not all(self.progress[table].is_complete for table in changed):
+            if progress.is_outdated(table) or (progress.is_copying(table) and drift != Drift()):
+                progress.outdate(table)
+                # Any other DDL has waited for all transactions that changed the table.
+                must_settle |= drift.copies_table or table.is_partitioned
+            elif drift.copies_table or drift.copied_partitions:
+                stream = progress.start(table, progress.lsn)
+                stream.partitions, stream.fingerprint = drift.copied_partitions, self.fingerprints[table.oid]
+                if drift.copies_table:
+                    progress.start_snapshot(table)
+                copied.append(table)
+        if copied or must_settle:
+            self.close_log()
             replication.settled_lsn(self.connection, self.output)
-        self.progress.send()
-        self.copy()
+        progress.send()
+        self.copy(copied)
+
+    def reconcile_now(self) -> None:
+        self.next_poll = 0.0
+        self.poll()
+        self.reconcile()
+
+    def drift(self, table: Table) -> Drift:
+        saved = self.progress[table].fingerprint
+        return compare(saved, self.catalog, table) if saved else Drift()
 
     def read_log(self, end: int, should_stop: Callable[[], bool] = lambda: False) -> None:
-        settings = self.config["replication"]
-        changes = Changes(self.connection, self.config, self.tables, self.progress, self.output)
-        with LogReader(self.config, settings["slot"], settings["publication"], self.progress.lsn) as reader:
-            send_changes(reader, changes, self.progress, end, should_stop)
+        """Keeps the log open afterwards, because a new reader decodes the WAL again from the slot's position."""
+        if not self.log:
+            settings = self.config["replication"]
+            self.log = (LogReader(self.config, settings["slot"], settings["publication"], self.progress.lsn),
+                        Changes(self.connection, self.config, self.tables, self.progress, self.output))
+        send_changes(*self.log, self.progress, end, should_stop)
+
+    def close_log(self) -> None:
+        if self.log:
+            self.log[0].close()
+        self.log = None

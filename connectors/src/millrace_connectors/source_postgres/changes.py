@@ -11,7 +11,7 @@ from ..protocol import Output, TransientError
 from . import publication
 from .catalog import quote
 from .deferred import DeferredRows
-from .fingerprint import current_names
+from .fingerprint import compare, current_names
 from .pgoutput import UNCHANGED, Begin, Change, Commit, Relation, Truncate, decode
 from .problems import reject, row_security_problems
 from .progress import Progress, is_visible
@@ -63,6 +63,8 @@ class Changes:
         self._rows: dict[int, Row] = {}
         self._deferred: dict[Row, DeferredRows] = {}
         self._last_relation: Relation | None = None
+        self._altered: set[int] = set()
+        self._precedes_copy = False
         self._snapshot = ""
         self._transaction: Begin | None = None
         self.is_in_transaction = False
@@ -76,18 +78,23 @@ class Changes:
                 self._check_origin(table, message.relation)
             if table and not self._is_seen(table):
                 self._change(self._rows.get(table.oid) or self._row(table), message, lsn)
+                self._precedes_copy |= self._awaits_copy(table)
         elif isinstance(message, Begin):
             self._transaction = message
             self.is_in_transaction = True
         elif isinstance(message, Commit):
             for row in list(self._deferred):
                 self._send_deferred(row, self._transaction.commit_lsn)
+            if self._precedes_copy:
+                self._wait_until_visible()  # otherwise an older version of a row could follow its change
+                self._precedes_copy = False
             self._progress.lsn = max(self._progress.lsn, message.end_lsn)
             self._progress.last_commit = self._transaction.commit_lsn, self._transaction.identifier
             self.is_in_transaction = False
         elif isinstance(message, Relation):
-            if self._relations.get(message.oid) != message:
+            if self._relations.get(message.oid, message) != message:
                 self._rows.pop(message.oid, None)
+                self._altered.add(message.oid)
             self._relations[message.oid] = self._last_relation = message
         elif isinstance(message, Truncate):
             self._last_relation = None
@@ -96,13 +103,26 @@ class Changes:
     def _is_seen(self, table: Table) -> bool:
         return self._progress[table].shows(self._transaction.commit_lsn, self._transaction.transaction)
 
+    def _awaits_copy(self, table: Table) -> bool:
+        return not self._progress[table].is_complete or self._progress.is_outdated(table)
+
     def _row(self, table: Table) -> Row:
         relation = self._relations[table.oid]
         names = [column.name for column in relation.columns]
-        if names != list(table.columns):
+        has_other_names = names != list(table.columns)
+        has_other_types = [self._types[column.type].schema for column in relation.columns] != [
+            type.schema for type in table.columns.values()]
+        repairs = self._progress.repairs(table)
+        if has_other_names or (repairs and (has_other_types or table.oid in self._altered)):
+            self._altered.discard(table.oid)
             self._wait_until_visible()
             [table], catalog = publication.load(self._connection, self._config, [table])
-            names = current_names(self._progress[table].fingerprint, catalog, table, relation)
+            saved = self._progress[table].fingerprint
+            self._progress.marks.declare(table)
+            if repairs and saved and compare(saved, catalog, table).warnings:
+                self._progress.outdate(table)  # the next poll would come after views have published this change
+            if has_other_names:
+                names = current_names(saved, catalog, table, relation)
         row = self._rows[table.oid] = Row(table, relation, names, self._types)
         return row
 
@@ -239,3 +259,4 @@ class Changes:
                 self._progress.gap(table, "truncated",
                                    f"{table.title} was truncated. No deletes are sent, because the write-ahead log does"
                                    " not list the removed rows")
+                self._precedes_copy |= self._awaits_copy(table)

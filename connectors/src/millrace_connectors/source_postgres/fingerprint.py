@@ -37,6 +37,7 @@ class Drift:
     """What to report and what to copy again after a fingerprint has changed."""
 
     warnings: list[str] = field(default_factory=list)
+    key_warning: str = ""
     copies_table: bool = False
     copied_partitions: list[int] = field(default_factory=list)
 
@@ -103,8 +104,8 @@ def compare(saved: Fingerprint, catalog: Catalog, table: Table) -> Drift:
     now = fingerprint(catalog, table, saved.last_column)
     if saved.key_numbers != now.key_numbers or saved.key != now.key:
         old, new = (", ".join(map(quote, key)) for key in (saved.key, now.key))
-        drift.warnings.append(f"The key of {table.title} changed from ({old}) to ({new}). Records have the new key from"
-                              " now on")
+        drift.key_warning = (f"The key of {table.title} changed from ({old}) to ({new}). Records have the new key from"
+                             " now on")
     if not same_publication(saved, now):
         drift.copies_table = True
         drift.warnings.append(

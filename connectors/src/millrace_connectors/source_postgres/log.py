@@ -60,6 +60,9 @@ class LogReader:
         return self
 
     def __exit__(self, *_) -> None:
+        self.close()
+
+    def close(self) -> None:
         self._connection.close()
 
     def messages(self) -> Iterator[tuple | None]:

@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 from ..cdc import Checkpoints
+from ..marks import Marks
 from ..protocol import Output
 from .fingerprint import Fingerprint
 from .replication import format_lsn, parse_lsn
@@ -80,9 +81,11 @@ class Progress(Checkpoints):
     before `lsn`. The identifier is empty until the first transaction has been read.
     """
 
-    def __init__(self, states: list, config: dict, output: Output):
+    fails_by_default = False
+
+    def __init__(self, states: list, config: dict, output: Output, marks: Marks):
         """`states` are what the host handed back; a state of another kind than GLOBAL counts as none."""
-        super().__init__(states, config, output)
+        super().__init__(states, config, output, marks)
         position = self.saved_position
         text, commit = position.get("lsn"), position.get("last_commit")
         self.server = position.get("server")
@@ -96,6 +99,15 @@ class Progress(Checkpoints):
     def start(self, table: Table, lsn: int) -> StreamProgress:
         stream = self._streams[table.schema, table.name] = StreamProgress(lsn, table.oid)
         return stream
+
+    def restart(self, table: Table) -> None:
+        """Starts a snapshot of all rows of a stream whose changes have been sent up to `lsn`."""
+        fingerprint = self[table].fingerprint
+        self.start(table, max(self.lsn, self[table].lsn)).fingerprint = fingerprint
+        self.start_snapshot(table)
+
+    def is_copying(self, table: Table) -> bool:
+        return not self[table].is_complete and not self.is_outdated(table)
 
     def keep(self, tables: list[Table]) -> None:
         """Forgets all other streams: if one comes back, or another table has its name, it needs a new snapshot."""

@@ -3,6 +3,8 @@ from __future__ import annotations
 
 import csv
 import datetime
+import math
+import time
 from typing import Iterator
 
 from psycopg import sql
@@ -58,8 +60,8 @@ def fields(rest: bytes) -> list:
     return next(csv.reader([rest.decode()], delimiter=DELIMITER.decode(), quotechar=QUOTE.decode()), [""])
 
 
-def copy_table(connection, table: Table, progress: Progress) -> None:
-    """Copies a stream's table from where its progress stands, with a state after each chunk.
+def copy_table(connection, table: Table, progress: Progress, deadline: float = math.inf) -> None:
+    """Copies a stream's table from where its progress stands, with a state after each chunk, until `deadline`.
 
     The chunks are snapshots of their own. So a row may be newer than the changes that follow; whoever keeps the last
     record of each key, by order or by `_ab_cdc_lsn`, has the right rows in the end.
@@ -76,6 +78,8 @@ def copy_table(connection, table: Table, progress: Progress) -> None:
         if last:
             stream.key = fields(last)
         progress.send()
+        if time.monotonic() > deadline:
+            return
         if size:
             limit = max(1, min(CHUNK_BYTES * count // size, CHUNK_ROWS_MAX, limit * 20))
 

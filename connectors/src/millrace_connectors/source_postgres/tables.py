@@ -1,11 +1,13 @@
 """Finds the tables of a database, with what makes a row of each unique, and describes them as Airbyte streams."""
 from __future__ import annotations
 
+import re
 from typing import NamedTuple
 
 from psycopg import sql
 
 from ..cdc import CHANGE_PROPERTIES
+from ..marks import column_schema
 from ..protocol import ConfigError
 from .catalog import Publication
 from .values import Type, Types
@@ -21,9 +23,14 @@ SELECT c.oid, n.nspname, c.relname, c.relkind = 'p', c.relreplident,
        AND CASE c.relreplident WHEN 'i' THEN i.indisreplident ELSE i.indisprimary END),
     array_agg(a.attname::text ORDER BY a.attnum), array_agg(a.atttypid::bigint ORDER BY a.attnum),
     array_agg(a.attgenerated::text ORDER BY a.attnum), n.oid,
-    EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique AND NOT indimmediate)
+    EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique AND NOT indimmediate),
+    json_agg(json_build_array(
+        format_type(a.atttypid, a.atttypmod), format_type(b.oid, greatest(a.atttypmod, t.typtypmod)),
+        b.typname = 'citext' OR NOT coalesce(l.collisdeterministic, true)) ORDER BY a.attnum)
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
+JOIN pg_type t ON t.oid = a.atttypid JOIN pg_type b ON b.oid = coalesce(nullif(t.typbasetype, 0), t.oid)
+LEFT JOIN pg_collation l ON l.oid = a.attcollation
 WHERE n.nspname = ANY(%s) AND c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't'
   AND has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')
 GROUP BY c.oid, n.oid ORDER BY n.nspname, c.relname
@@ -40,6 +47,8 @@ class Table(NamedTuple):
     """The columns that tell a row from all others; none if there is no such key."""
     key: list
     columns: dict[str, Type]
+    properties: dict[str, dict]
+    """The JSON Schema of each column."""
     row_filter: str | None = None
     """The publication's condition for the rows to read, as SQL."""
     has_deferrable_key: bool = False
@@ -60,7 +69,7 @@ class Table(NamedTuple):
 
     def stream(self, is_cdc: bool) -> dict:
         """The AirbyteStream."""
-        properties = {name: type.schema for name, type in self.columns.items()}
+        properties = dict(self.properties)
         stream = {"name": self.name, "namespace": self.schema, "supported_sync_modes": ["full_refresh"],
                   "source_defined_primary_key": [[column] for column in self.key]}
         if is_cdc and self.has_identity:
@@ -81,14 +90,23 @@ def load_tables(connection, config: dict) -> dict[tuple, Table]:
     publication = Publication(connection, settings["publication"]) if settings["method"] == "cdc" else None
     tables = {}
     for row in connection.execute(TABLES, [config["schemas"]]):
-        oid, schema, name, is_partitioned, identity, key, names, type_oids, generated, schema_oid, is_deferrable = row
+        oid, schema, name, is_partitioned, identity, key, names, type_oids, generated, schema_oid = row[:-2]
+        is_deferrable, declarations = row[-2:]
         columns = {column: types[type] for column, type, kind in zip(names, type_oids, generated)
                    if not publication or publication.publishes_column(oid, column, kind)}
         if columns:
             key = key if key and set(key) <= set(columns) else []
-            tables[schema, name] = Table(oid, schema, name, is_partitioned, identity, key, columns,
+            properties = {column: column_schema(columns[column].schema, declared, scale_of(base), ignores_case)
+                          for column, (declared, base, ignores_case) in zip(names, declarations) if column in columns}
+            tables[schema, name] = Table(oid, schema, name, is_partitioned, identity, key, columns, properties,
                                          publication and publication.row_filter(oid, schema_oid), is_deferrable)
     return tables
+
+
+def scale_of(type_name: str) -> int | None:
+    """The number of decimal places of a `numeric` type, or None if it is not fixed."""
+    match = re.fullmatch(r"numeric\(\d+,(-?\d+)\)", type_name)
+    return max(0, int(match[1])) if match else None
 
 
 def require(tables: dict, schema: str | None, name: str) -> Table:

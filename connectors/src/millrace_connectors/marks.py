@@ -1,0 +1,93 @@
+"""Tells the host where snapshots begin and end, and which columns the tables have.
+
+See "Snapshots and columns" in connectors/README.md.
+"""
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping
+from typing import Any, Protocol
+
+from .protocol import Output
+
+Name = tuple[str, str]
+PUBLISH_SECONDS_MIN = 0.25
+PUBLISH_SECONDS_MAX = 10.0
+
+
+class DeclaredTable(Protocol):
+    @property
+    def schema(self) -> str: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def properties(self) -> dict[str, Any]:
+        """The JSON Schema of each column, in the table's order."""
+
+
+def column_schema(schema: Mapping[str, Any], type_name: str, scale: int | None, ignores_case: bool) -> dict[str, Any]:
+    """Adds what the database declares about a column to the JSON Schema of its values."""
+    details = {"type": type_name, **({} if scale is None else {"scale": scale}),
+               **({"ignores_case": True} if ignores_case else {})}
+    return {**schema, "millrace": details}
+
+
+class Marks:
+    """The marks of one run. Nothing is sent to a host that has not asked for marks.
+
+    Invariant: a mark is sent directly before a state, and `open` is saved in that state.
+    """
+
+    def __init__(self, streams: Iterable[tuple[Mapping[str, Any], DeclaredTable]], output: Output) -> None:
+        """`streams` are the configured streams with their tables."""
+        self.requested = {(table.schema, table.name) for configured, table in streams
+                          if (configured.get("millrace") or {}).get("snapshots")}
+        self.open: set[Name] = set()
+        """The streams whose snapshot has started and is not complete."""
+        self._output = output
+        self._unsent: list[tuple[Name, str]] = []
+        self._declared: dict[Name, list[tuple[str, Any]]] = {}
+        self._started_at = time.monotonic()
+        self._published_at = 0.0
+        self._holds_views = False
+
+    @property
+    def has_unsent(self) -> bool:
+        return bool(self._unsent)
+
+    def start(self, name: Name) -> None:
+        """Starts the stream's snapshot, or starts it over, with the next state."""
+        if name in self.requested and (name, "STARTED") not in self._unsent:
+            self._holds_views |= name not in self.open
+            self._started_at = time.monotonic()
+            self._unsent.append((name, "STARTED"))
+            self.open.add(name)
+
+    def complete(self, name: Name) -> None:
+        """Ends the stream's snapshot with the next state, at whose position its records must equal its table."""
+        if name in self.open:
+            self._unsent.append((name, "COMPLETE"))
+            self.open.remove(name)
+
+    def flush(self) -> None:
+        """Sends the marks. A state must follow.
+
+        Views publish only between snapshots. A snapshot that follows another one at once therefore waits until the
+        host has had time to delete the vanished rows, which takes about as long as reading them.
+        """
+        if self._holds_views:
+            time.sleep(max(0.0, self._published_at - time.monotonic()))
+        for (schema, name), status in self._unsent:
+            self._output.table_trace("SNAPSHOT", name, schema, {"status": status})
+            if status == "COMPLETE":
+                now = time.monotonic()
+                self._published_at = now + min(PUBLISH_SECONDS_MIN + now - self._started_at, PUBLISH_SECONDS_MAX)
+        self._unsent.clear()
+        self._holds_views = False
+
+    def declare(self, table: DeclaredTable) -> None:
+        """Sends the columns of `table` unless the host already has them."""
+        name = table.schema, table.name
+        if self.requested and self._declared.get(name) != (columns := list(table.properties.items())):
+            self._declared[name] = columns
+            self._output.table_trace("COLUMNS", table.name, table.schema, {"json_schema": {"properties": dict(columns)}})
