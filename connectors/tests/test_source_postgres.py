@@ -99,7 +99,8 @@ def test_discover_describes_tables(server, database):
     assert item["source_defined_primary_key"] == [["a"], ["b"]]
     assert item["source_defined_cursor"] is True
     assert item["json_schema"]["properties"]["at"] == {
-        "type": ["null", "string"], "format": "date-time", "airbyte_type": "timestamp_with_timezone"}
+        "type": ["null", "string"], "format": "date-time", "airbyte_type": "timestamp_with_timezone",
+        "millrace": {"type": "timestamp with time zone"}}
     assert item["json_schema"]["properties"]["tags"]["items"] == {"type": ["null", "string"]}
     assert log["supported_sync_modes"] == ["full_refresh"]  # it has no replica identity
     config["replication"] = {"method": "cursor"}

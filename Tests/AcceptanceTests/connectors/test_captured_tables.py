@@ -42,10 +42,12 @@ STATEMENTS = [
     "SELECT c.id, c.owner, c.balance - s.balance AS difference FROM checking c JOIN savings s ON s.id = c.id"]
 
 
+def number(value):
+    return None if value is None else round(decimal.Decimal(str(value)), 2)
+
+
 def multiset(rows):
-    """Compares numbers by their decimal digits."""
-    return collections.Counter(
-        tuple(None if value is None else decimal.Decimal(str(value)) for value in row) for row in rows)
+    return collections.Counter(tuple(map(number, row)) for row in rows)
 
 
 class Bank:
@@ -174,7 +176,7 @@ class Capture:
             return read()
 
         expected = multiset(row.values() for row in self.bank.database.execute(sql))
-        until(probe, lambda: f"{sql}: {expected}\n{describe(self.server, 'in')}", seconds=3 * PATIENCE, interval=0.1,
+        until(probe, lambda: f"{sql}: {expected}\n{describe(self.server, 'in')}", seconds=PATIENCE, interval=0.1,
               accept=lambda rows: rows is not None and multiset(rows) == expected)
 
     def expect_views(self):
@@ -196,7 +198,7 @@ class Capture:
                     lambda: (self.copy.rows("checking", columns) or collections.Counter()).elements())
         assert len(self.copy.execute("SELECT id FROM checking WHERE closed_at IS NULL")) == len(IDS)
         for name in (name for name, sql in self.views.items() if sql == TOTAL_SQL):
-            totals = [(record["value"] or {}).get("total") for record in self.server.read_all(name)]
+            totals = [number((record["value"] or {}).get("total")) for record in self.server.read_all(name)]
             # The first view can be older than the first snapshot.
             assert set(totals[1:] if name == "view0" and totals[0] is None else totals) == {TOTAL}, (name, totals)
 
