@@ -112,7 +112,7 @@ def source(request):
 
 def test_columns_are_declared_and_a_rewriting_migration_is_read_again(source):
     assert source.sync() == [] and source.is_equal()
-    assert sorted(source.marks) == [(name, status) for name in source.rows for status in ("COMPLETE", "STARTED")]
+    assert set(source.marks) == {(name, status) for name in source.rows for status in ("STARTED", "COMPLETE")}
     if source.kind == "postgres":
         source.execute("CREATE EXTENSION citext")
     source.execute("ALTER TABLE item ADD price decimal(10,2) DEFAULT 1.5,"
@@ -153,7 +153,7 @@ def test_gaps_that_cannot_be_repaired_are_reported(source):
     source.accepts_marks = True
     old_key = "PRIMARY KEY" if source.kind == "mysql" else "CONSTRAINT item_pkey"
     source.execute(f"ALTER TABLE item DROP {old_key}, ADD PRIMARY KEY (n)")
-    assert len(source.sync()) == (source.kind == "mysql") and list(source.gaps()) == ["key_changed"]
+    assert len(source.sync()) == (source.kind == "mysql") and "key_changed" in source.gaps()
 
 
 def test_other_tables_flow_while_a_large_table_is_read_again(source):

@@ -221,7 +221,7 @@ def test_overwrite_of_a_change_stream_is_listed_until_it_is_dismissed_or_repaire
 def test_a_renamed_database_source_offers_a_refresh_and_dates_each_kind_of_gap(server, export, postgres):
     source = Database.create("postgres", postgres)
     source.execute("CREATE TABLE items (id int PRIMARY KEY, n int, note text)", "INSERT INTO items VALUES (1, 1)")
-    config = {**source.config, "follow": True, "row_bytes_max": 1024, "on_oversized_row": "skip",
+    config = {**source.config, "follow": True, "row_bytes_max": 1024, "on_oversized_row": "skip", "on_gap": "continue",
               "replication": {"method": "cdc", "slot": source.config["database"]}}
     server.connect("shop", "source-shop", config, streams=[{"name": "items", "stream": "items"}])
     copy = export()

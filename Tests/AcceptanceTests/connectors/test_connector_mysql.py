@@ -123,7 +123,7 @@ def test_an_oversized_row_and_a_truncation_are_listed_as_problems(mysql, databas
         until(lambda: text in str(millrace.get("/v1/problems").json["items"]), lambda: millrace.connector("in"))
 
     mysql.execute(database, "INSERT INTO keyed VALUES (1, 1, REPEAT('x', 32 << 20)), (2, 2, '')")
-    config = {**mysql.config(database), "follow": True}
+    config = {**mysql.config(database), "follow": True, "on_gap": "fail"}
     start_source(millrace, config)
     wait_for_problem('{"id":1}')
     response = millrace.request("PATCH", "/v1/connectors/in", {"config": {**config, "on_oversized_row": "skip"}})
@@ -133,4 +133,5 @@ def test_an_oversized_row_and_a_truncation_are_listed_as_problems(mysql, databas
     wait_for_problem("truncated")
     millrace.wait_for("in", "failed")
     millrace.act("in", "reset")
-    until(lambda: millrace.ids("keyed") == [2, 3], lambda: millrace.connector("in"))
+    until(lambda: {one["key"]: bool(one["value"]) for one in millrace.read_all("keyed")} == {"2": False, "3": True},
+          lambda: millrace.connector("in"))

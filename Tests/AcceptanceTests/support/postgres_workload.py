@@ -1,8 +1,8 @@
 """A seeded random workload for the pipeline PostgreSQL → source-postgres → streams → destination-postgres → PostgreSQL.
 
 Each round applies random DML, harmless DDL, kills, and one disruption. A disruption states what the connector must
-report and how far the copy may differ until it is refreshed. All other tables must be equal after every round. Any
-failed application statement fails the test. The seed determines the statements, but not their timing.
+report. All tables must become equal without an operator, unless a key was renamed. Any failed application statement
+fails the test. The seed determines the statements, but not their timing.
 """
 
 import contextlib
@@ -36,11 +36,10 @@ SELECT count(*), sum(hashtextextended(concat_ws(':', id, n, body), 0)) FROM bulk
 
 
 class Expectation(NamedTuple):
-    """The connector must report `cause` for `table`. `tolerates` is "nothing", "extra rows" or "any difference"."""
+    """The connector must report `cause` for `table`."""
 
     table: str
     cause: str
-    tolerates: str
 
 
 def write_types(directory, kinds=KINDS):
@@ -197,18 +196,16 @@ class Workload:
                              for line in self.log()[self.log_start:]), lambda: (expectation, self.diagnosis()))
             if expectation.cause == "The key of":
                 return self.verify_missing_key(expectation.table)
-        # The first marker may arrive as part of a copy. The second one follows all changes made during that copy.
         self.wait_until_delivered()
-        self.wait_until_delivered()
+
+        def differences():
+            self.skip_backoff()
+            return {table: sorted(row[-150:] for row in rows) for table in TABLES if (
+                rows := self.rows(self.source, table if table == "parted" else f"ONLY {table}")
+                ^ self.rows(self.target, f"{self.name}.{table}"))}
+
+        until(differences, self.diagnosis, accept=lambda found: not found, interval=0.1)
         self.needs_refresh = False
-        for table in TABLES:
-            expected = self.rows(self.source, table if table == "parted" else f"ONLY {table}")
-            found = self.rows(self.target, f"{self.name}.{table}")
-            tolerates = expectation.tolerates if expectation and expectation.table == table else "nothing"
-            missing, extra = ([row[-150:] for row in rows] for rows in (expected - found, found - expected))
-            assert not missing or tolerates == "any difference", (table, missing, extra, self.diagnosis())
-            assert not extra or tolerates != "nothing", (table, extra, self.diagnosis())
-            self.needs_refresh |= expected != found
 
     def verify_missing_key(self, table):
         """The destination must fail at the first record that has the renamed key."""
@@ -285,7 +282,7 @@ class Workload:
             for _ in range(10):
                 self.execute(self.statement(table))
             self.execute(f"ALTER PUBLICATION millrace ADD TABLE ONLY {table}")
-        return Expectation(table, "again, because", "extra rows")
+        return Expectation(table, "again, because")
 
     def omitted_operations(self):
         with self.source.transaction():
@@ -293,31 +290,31 @@ class Workload:
             for _ in range(10):
                 self.execute(self.statement("plain"))
             self.execute("ALTER PUBLICATION millrace SET (publish = 'insert, update, delete, truncate')")
-        return Expectation("plain", "again, because", "extra rows")
+        return Expectation("plain", "again, because")
 
     def attach(self):
         name, bounds = self.new_partition()
         self.execute(f"CREATE TABLE {name} (LIKE parted INCLUDING STORAGE); INSERT INTO {name}"
                      f" SELECT {self.counter * PARTITION_WIDTH} + i, i, repeat('a', 5000) FROM generate_series(0, 9) i")
         self.execute(f"ALTER TABLE parted ATTACH PARTITION {name} {bounds}")
-        return Expectation("parted", "attached", "nothing")
+        return Expectation("parted", "attached")
 
     def reattach(self):
         name, bounds = self.create_partition()
         self.execute(f"ALTER TABLE parted DETACH PARTITION {name}; UPDATE {name} SET {self.columns['parted']['n']} = 3;"
                      f"ALTER TABLE parted ATTACH PARTITION {name} {bounds}")
-        return Expectation("parted", "attached", "nothing")
+        return Expectation("parted", "attached")
 
     def drop_partition(self):
         name, _ = self.create_partition()
         self.execute(f"INSERT INTO {name} VALUES ({self.partitions.pop() * PARTITION_WIDTH + 50})")
         self.execute(f"DROP TABLE {name}")
-        return Expectation("parted", "dropped", "extra rows")
+        return Expectation("parted", "dropped")
 
     def truncate(self):
         table = self.random.choice(TABLES)
         self.execute(f"TRUNCATE {'part_0' if table == 'parted' else table}")
-        return Expectation(table, "truncated", "extra rows")
+        return Expectation(table, "truncated")
 
     def rename(self, column):
         table = self.random.choice(TABLES)
@@ -327,16 +324,16 @@ class Workload:
         return table
 
     def rename_column(self):
-        return Expectation(self.rename("body"), "renamed", "any difference")
+        return Expectation(self.rename("body"), "renamed")
 
     def rename_key(self):
-        return Expectation(self.rename("id"), "The key of", "any difference")
+        return Expectation(self.rename("id"), "The key of")
 
     def add_default(self):
         table = self.random.choice(TABLES)
         self.counter += 1
         self.execute(f"ALTER TABLE {table} ADD filled_{self.counter} int DEFAULT 5")
-        return Expectation(table, f"filled_{self.counter}", "any difference")
+        return Expectation(table, f"filled_{self.counter}")
 
     def remove_identity(self):
         """The application's own DDL blocks its writes. The SQL in the connector's error must unblock them."""

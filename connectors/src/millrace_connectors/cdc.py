@@ -155,8 +155,9 @@ class Checkpoints(RowSender):
                 self.gap(table, kind, self._gaps[name].pop(kind))
 
     def repairs(self, table: SourceTable) -> bool:
-        """Whether a gap in `table` is repaired with a new snapshot."""
-        return self._rereads and (table.schema, table.name) in self.marks.requested
+        """Whether a gap in `table` is repaired with a new snapshot. After a change of the key, an operator decides."""
+        name = table.schema, table.name
+        return self._rereads and name in self.marks.requested and KEY_CHANGED not in self._gaps.get(name, {})
 
     def is_outdated(self, table: SourceTable) -> bool:
         return (table.schema, table.name) in self.outdated
@@ -219,7 +220,8 @@ class Checkpoints(RowSender):
     @property
     def is_due(self) -> bool:
         """Whether a state should be sent at the next opportunity."""
-        return self._records >= RECORDS_MAX or self._bytes >= BYTES_MAX or self._has_new_gap_kind or self.marks.has_unsent
+        is_full = self._records >= RECORDS_MAX or self._bytes >= BYTES_MAX
+        return is_full or self._has_new_gap_kind or self.marks.has_unsent
 
     def send(self) -> None:
         """Sends a state that covers all earlier records. Then raises ConfigError if `on_gap` forbids continuing."""

@@ -5,10 +5,10 @@ See "Snapshots and columns" in connectors/README.md.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
-from .protocol import Output
+from .protocol import Output, TransientError
 
 Name = tuple[str, str]
 PUBLISH_SECONDS_MIN = 0.25
@@ -20,6 +20,8 @@ class DeclaredTable(Protocol):
     def schema(self) -> str: ...
     @property
     def name(self) -> str: ...
+    @property
+    def key(self) -> Sequence[str]: ...
     @property
     def properties(self) -> dict[str, Any]:
         """The JSON Schema of each column, in the table's order."""
@@ -40,8 +42,9 @@ class Marks:
 
     def __init__(self, streams: Iterable[tuple[Mapping[str, Any], DeclaredTable]], output: Output) -> None:
         """`streams` are the configured streams with their tables."""
-        self.requested = {(table.schema, table.name) for configured, table in streams
-                          if (configured.get("millrace") or {}).get("snapshots")}
+        self._keys = {(table.schema, table.name): configured["stream"].get("source_defined_primary_key")
+                      for configured, table in streams if (configured.get("millrace") or {}).get("snapshots")}
+        self.requested = set(self._keys)
         self.open: set[Name] = set()
         """The streams whose snapshot has started and is not complete."""
         self._output = output
@@ -62,6 +65,11 @@ class Marks:
             self._started_at = time.monotonic()
             self._unsent.append((name, "STARTED"))
             self.open.add(name)
+
+    def verify_key(self, table: DeclaredTable) -> None:
+        """Ends the run if the host has discovered another key for `table`, because it could then delete every row."""
+        if (key := self._keys.get((table.schema, table.name))) and key != [[column] for column in table.key]:
+            raise TransientError(f"The key of {table.name} changed, so the next run reads the table again")
 
     def complete(self, name: Name) -> None:
         """Ends the stream's snapshot with the next state, at whose position its records must equal its table."""
@@ -90,4 +98,5 @@ class Marks:
         name = table.schema, table.name
         if self.requested and self._declared.get(name) != (columns := list(table.properties.items())):
             self._declared[name] = columns
-            self._output.table_trace("COLUMNS", table.name, table.schema, {"json_schema": {"properties": dict(columns)}})
+            schema = {"properties": dict(columns)}
+            self._output.table_trace("COLUMNS", table.name, table.schema, {"json_schema": schema})

@@ -67,8 +67,9 @@ def begin_on_mysql(connection: Connection, config: Config, tables: list[Table]) 
                 position = server.log_end(locker)
                 query(locker, "UNLOCK TABLES")
                 return position
-    raise TablesInUse(f"The snapshot of {', '.join(table.title for table in tables)} cannot start, because a transaction"
-                      f" has used the table for more than {LOCK_SECONDS_MAX} s. The connector tries again")
+    titles = ", ".join(table.title for table in tables)
+    raise TablesInUse(f"The snapshot of {titles} cannot start, because a transaction has used the table for more than"
+                      f" {LOCK_SECONDS_MAX} s. The connector tries again")
 
 
 def copy_tables(connection: Connection, config: Config, tables: list[Table], progress: Progress) -> None:
@@ -110,6 +111,7 @@ def copy_at(position: Position, connection: Connection, config: Config, tables: 
 
 def copy_table(connection: Connection, table: Table, progress: Progress, deadline: float = math.inf) -> None:
     """Sends the rows after the stream's last key. Stops soon after `deadline` if the snapshot can continue later."""
+    progress.marks.verify_key(table)
     stream = progress[table]
     now = datetime.datetime.now(datetime.timezone.utc)
     emitted_at, ending = int(now.timestamp() * 1000), change_fields(stream.lsn, now.isoformat())

@@ -174,6 +174,7 @@ class Capture:
 
     def copy(self, tables: list[Table], deadline: float = float("inf")) -> None:
         for table in tables:
+            self.progress.marks.verify_key(table)
             copy_table(self.connection, table, self.progress, deadline)
 
     def restart_outdated(self) -> None:
@@ -236,8 +237,7 @@ class Capture:
         progress = self.progress
         self.close_log()
         for table in filter(progress.repairs, changed):
-            drift = self.drift(table)
-            if drift.warnings or drift.copied_partitions:
+            if self.drift(table).needs_snapshot:
                 progress.outdate(table)  # before the changes that follow the DDL
         # Older changes go first. Otherwise their deletes would be lost, or they would overwrite the copied rows.
         self.read_log(replication.durable_lsn(self.connection))

@@ -119,7 +119,7 @@ class Changes:
             [table], catalog = publication.load(self._connection, self._config, [table])
             saved = self._progress[table].fingerprint
             self._progress.marks.declare(table)
-            if repairs and saved and compare(saved, catalog, table).warnings:
+            if repairs and saved and compare(saved, catalog, table).needs_snapshot:
                 self._progress.outdate(table)  # the next poll would come after views have published this change
             if has_other_names:
                 names = current_names(saved, catalog, table, relation)

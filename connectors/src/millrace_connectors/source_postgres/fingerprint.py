@@ -41,6 +41,11 @@ class Drift:
     copies_table: bool = False
     copied_partitions: list[int] = field(default_factory=list)
 
+    @property
+    def needs_snapshot(self) -> bool:
+        """Whether rows have changed in a way that a new snapshot repairs."""
+        return bool(self.warnings or self.copied_partitions) and not self.key_warning
+
 
 def digest(values: object) -> str:
     return hashlib.sha256(repr(values).encode()).hexdigest()[:12]
