@@ -72,8 +72,8 @@ class Source:
         return result.errors
 
     @contextlib.contextmanager
-    def following(self, command):
-        """Yields a function that stores messages until a condition is true."""
+    def following(self):
+        """Runs the source with the shortest slices. Yields a function that stores messages until a condition holds."""
         def read_until(condition):
             while not condition():
                 line = process.stdout.readline()
@@ -81,7 +81,10 @@ class Source:
                 self.take(json.loads(line))
 
         self.config["follow"] = True
-        with subprocess.Popen(command(self.files()), stdout=subprocess.PIPE) as process:
+        _, *arguments = host.command(f"source-{self.kind}", "read", **self.files())
+        script = (f"import sys, millrace_connectors.source_{self.kind} as source; source.snapshot.SLICE_ROWS = 5000;"
+                  " sys.modules[source.__name__ + '.capture'].SLICE_SECONDS = 0; source.main()")
+        with subprocess.Popen([sys.executable, "-c", script, *arguments], stdout=subprocess.PIPE) as process:
             try:
                 yield read_until
             finally:
@@ -157,15 +160,9 @@ def test_gaps_that_cannot_be_repaired_are_reported(source):
 
 
 def test_other_tables_flow_while_a_large_table_is_read_again(source):
-    def with_short_slices(files):
-        _, *arguments = host.command(f"source-{source.kind}", "read", **files)
-        script = (f"import sys, millrace_connectors.source_{source.kind} as source; source.snapshot.SLICE_ROWS = 5000;"
-                  " sys.modules[source.__name__ + '.capture'].SLICE_SECONDS = 0; source.main()")
-        return [sys.executable, "-c", script, *arguments]
-
     source.execute(f"INSERT INTO item SELECT i + 3, 0 FROM {NUMBERS}")
     source.sync()
-    with source.following(with_short_slices) as read_until:
+    with source.following() as read_until:
         source.execute("ALTER TABLE item ADD m int DEFAULT 1")
         read_until(lambda: source.sent.get("item"))  # the connector now blocks on the full pipe
         source.execute("INSERT INTO other VALUES (1, 1)", "UPDATE item SET n = 9 WHERE id IN (1, 12000)",
@@ -174,6 +171,24 @@ def test_other_tables_flow_while_a_large_table_is_read_again(source):
         assert len(source.sent["item"]) < 12_000
         read_until(lambda: not source.sent)
     assert source.is_equal()
+
+
+@pytest.mark.parametrize("source", ["mysql"], indirect=True)
+def test_a_large_table_is_read_in_one_piece_if_cascades_interrupt_its_slices(source):
+    source.execute("INSERT INTO other VALUES " + ", ".join(f"({key}, 0)" for key in range(20)),
+                   f"INSERT INTO item SELECT i + 3, i % 20 FROM {NUMBERS}",
+                   "ALTER TABLE item ADD FOREIGN KEY (n) REFERENCES other (id) ON DELETE CASCADE")
+    if source.execute("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'"):
+        pytest.skip("the server logs cascades")
+    source.sync()
+    source.marks.clear()
+    with source.following() as read_until:
+        source.execute("DELETE FROM other WHERE id = 0")
+        for key in (1, 2):  # the connector blocks on the full pipe during the slices, and then during the whole read
+            read_until(lambda key=key: source.marks.count(("item", "STARTED")) == 2 * key)
+            source.execute(f"DELETE FROM other WHERE id = {key}")
+        read_until(lambda: not source.sent)
+        assert set(source.rows["item"].values()) == set(source.rows["other"]) == set(range(2, 20))
 
 
 @pytest.mark.parametrize("source", ["mysql"], indirect=True)
