@@ -440,12 +440,15 @@ class Table:
     def fit_columns(self, data: list) -> list:
         """Adds or widens columns for the data, and returns `fields_in(data)`."""
         fields = fields_in(data)
+        # The source of change records may have declared its columns only after this run started.
+        adds_null_fields = self.stream.columns is not None or (
+            self.stream.has_extensions and any(member == DELETED_AT for member, _, _ in fields))
         for member, values, kinds in fields:
             if kinds:
                 self.column_for(member, values, kinds)
             elif (name := self.name_of(member)) in self.columns:
                 self.column(member, self.columns[name])
-            elif self.stream.columns is not None and not (self.stream.key and member == DELETED_AT):
+            elif adds_null_fields and not (self.stream.key and member == DELETED_AT):
                 self.column(member, self.type_of_column({}))
         self.checksum.ensure()
         return fields
