@@ -188,7 +188,7 @@ class Capture:
             self.expect(sql, lambda view=name: read(view))
 
     def verify(self):
-        # The views equal the database by chance only if no account has a new balance.
+        # Every account gets a new balance, so that an outdated view cannot equal the database.
         self.bank.commit("UPDATE checking SET balance = balance - 50", "UPDATE savings SET balance = balance + 50")
         self.expect_views()
         for sql in [*STATEMENTS, f"SELECT {', '.join(['id', *self.bank.extra_columns])} FROM savings"]:

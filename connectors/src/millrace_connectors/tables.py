@@ -324,7 +324,7 @@ class Table:
         return name
 
     def type_of_column(self, schema: dict) -> str:
-        """The type for a declared column. Text stands in for an unknown type, and changes with the first values."""
+        """The type for a declared column. An unknown type is text until the first values arrive."""
         type = self.type_of_schema(schema)
         return self.type_of_schema({"type": "object" if "type" in schema else "string"}) if type is None else type
 
