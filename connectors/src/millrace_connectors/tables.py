@@ -104,6 +104,10 @@ class Table:
             type = self.type_of_schema(member_schema if isinstance(member_schema, dict) else {})
             if type is not None:
                 self.column(member, type)
+        for member, member_schema in (stream.columns or {}).items():
+            # A new key column would hide that the existing rows lack the key.
+            if member not in stream.key or not self.has_rows(self.current):
+                self.column(member, self.type_of_column(member_schema))
         if self.has_key_columns():
             self.ensure_key(self.current)
         self.checksum.ensure()
@@ -319,6 +323,11 @@ class Table:
             self.members[member] = name
         return name
 
+    def type_of_column(self, schema: dict) -> str:
+        """The type for a declared column. An unknown type is text until the first values arrive."""
+        type = self.type_of_schema(schema)
+        return self.type_of_schema({"type": "object" if "type" in schema else "string"}) if type is None else type
+
     @property
     def tables(self) -> tuple:
         """All tables that must have the same columns."""
@@ -431,11 +440,16 @@ class Table:
     def fit_columns(self, data: list) -> list:
         """Adds or widens columns for the data, and returns `fields_in(data)`."""
         fields = fields_in(data)
+        # The source of change records may have declared its columns only after this run started.
+        adds_null_fields = self.stream.columns is not None or (
+            self.stream.has_extensions and any(member == DELETED_AT for member, _, _ in fields))
         for member, values, kinds in fields:
             if kinds:
                 self.column_for(member, values, kinds)
             elif (name := self.name_of(member)) in self.columns:
                 self.column(member, self.columns[name])
+            elif adds_null_fields and not (self.stream.key and member == DELETED_AT):
+                self.column(member, self.type_of_column({}))
         self.checksum.ensure()
         return fields
 
