@@ -222,7 +222,7 @@ private struct QueryProblemBuilder {
     return problem
   }
 
-  /// Without a source, the rows are gone for good, and only the table's readers are warned.
+  /// Without a source, the rows are gone permanently, and only the table's readers are warned.
   var missingRows: HealthProblem? {
     guard query.kind == .table, !query.spec.isCompleteTable, let stream = engine.output(of: query),
       engine.connectors(that: .write, stream).contains(where: {

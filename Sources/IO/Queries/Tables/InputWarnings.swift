@@ -15,13 +15,13 @@ final class InputWarnings: Sendable {
     /// The `CatalogLedger.version` for which `upstream` holds.
     var version = -1
     var upstream: [UInt64: Upstream] = [:]
-    /// The last answer of each source, by incarnation.
+    /// The last response of each source, by incarnation.
     var answers: [UInt64: (isStopped: Bool, at: Duration, askedAt: Duration)] = [:]
   }
 
-  /// A read asks a source again after this long, but does not wait for the answer.
+  /// A read asks a source again after this long, but does not wait for the response.
   private static let askInterval = Duration.seconds(1)
-  /// A read waits for a source whose last answer is older than this.
+  /// A read waits for a source whose last response is older than this.
   private static let lifetime = Duration.seconds(5)
 
   private let state = Mutex(State())
