@@ -134,10 +134,12 @@ def test_the_rows_equal_a_model_despite_trims_kills_and_a_restore(fresh, tmp_pat
     assert "tables" in server.get("/v1/cluster").json["features"]
     replica, views = Replica(server, "/v1/views/t/rows?live=sse"), []
     replica.step()
-    # The first turn writes more rows than one page of a live snapshot has.
+    # The first turn writes more than the 256 KiB of one page of a live snapshot. The rows are few and large, because
+    # SQL workers have a low priority and get little CPU time beside other tests.
+    padding = {"pad": "x" * 900}
     for turn in range(12):
-        pairs = [(str(rng.randrange(20_000)), rng.choice([None, {MARKER: 1}, *[{"v": rng.randrange(9)}] * 8]))
-                 for _ in range(rng.choice([1, 20, 300]) if turn else 9000)]
+        pairs = [(str(rng.randrange(1500)), rng.choice([None, {MARKER: 1}, *[{"v": rng.randrange(9), **padding}] * 8]))
+                 for _ in range(rng.choice([1, 20, 100]) if turn else 600)]
         change(server, "t", pairs)
         model = {key: value for key, value in {**model, **dict(pairs)}.items() if value and "v" in value}
         action = rng.choice(["trim", "kill", "view", "reader", "nothing"])
