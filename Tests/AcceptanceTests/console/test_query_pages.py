@@ -42,7 +42,7 @@ def test_a_view_is_previewed_created_followed_and_deleted(console, server):
     console.see("Running")
     expect(stale).to_be_hidden()
     query_api.append(server, "page-orders", [{"user": f"u{number}", "total": 1} for number in range(5000)])
-    console.see("too large to follow live")
+    console.see("too much data to follow live")
     expect(rows).to_have_count(50)
     console.click("Pause")
     console.click("Pause")
