@@ -56,13 +56,6 @@ const DISMISS_DIFFERENCES = {
   consequence: "The copy is not repaired.",
 };
 
-/** The action for an incomplete table resets its source, and not the stream. */
-const RELOAD_TABLE = {
-  title: "Reload",
-  done: "Started a new snapshot of",
-  consequence: "The source that writes this table is reset, and reads all of its tables again.",
-};
-
 /** @type {Record<string, string | undefined>} */
 const RIGHTS = {
   streams: "streams:manage",
@@ -103,8 +96,7 @@ export function actionButton({ action, resource }, done) {
   if (!action?.requests.every(maySend)) return null;
   const { name, destructive, requests } = action;
   const isOfCopy = name === "dismiss" && resource.type === "connector";
-  const isOfTable = name === "reset" && resource.type === "stream";
-  const words = (isOfCopy ? DISMISS_DIFFERENCES : isOfTable ? RELOAD_TABLE : ACTIONS[name]) ?? { title: "Fix", done: "Changed" };
+  const words = (isOfCopy ? DISMISS_DIFFERENCES : ACTIONS[name]) ?? { title: "Fix", done: "Changed" };
   const subject = `${resource.type} ${resource.name}`;
   const send = async () => {
     for (const { method, path, body } of requests) await call({ method, path, body });

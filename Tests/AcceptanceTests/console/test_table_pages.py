@@ -55,6 +55,5 @@ def test_a_database_is_captured_and_its_table_is_followed(console, server, postg
     console.click("Edit")
     console.fill({"Table": True})
     console.click("Save")
-    console.click("Reload stream orders")
-    console.see("The source that writes this table is reset")
+    console.see("The table began after records had been trimmed or lost")
     console.screenshot("table-incomplete")
