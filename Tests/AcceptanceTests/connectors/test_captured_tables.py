@@ -5,6 +5,7 @@ SEED repeats the statements of a run, but not their timing. MYSQL_BIN selects My
 
 import collections
 import contextlib
+import datetime
 import decimal
 import os
 import random
@@ -14,7 +15,7 @@ import time
 import pytest
 
 from support.connectors import ConnectorServer
-from support.copies import Database, describe, problems_of, trim
+from support.copies import Database, describe, problems_of
 from support.polling import until
 from support.query_api import create
 from support.server import PATIENCE, drawn_seed
@@ -145,8 +146,12 @@ class Capture:
         create(self.server, "views", name, self.views[name])
 
     def trim(self):
+        """Spares the records of a snapshot in progress: trimming those causes `copy_differs`, and needs a reset."""
+        before = {"before": f"@{datetime.datetime.now(datetime.UTC):%Y-%m-%dT%H:%M:%S.%f}"[:-3] + "Z"}
         for table in TABLES:
-            trim(self.server, table)
+            self.wait(lambda name=table: self.server.get(f"/v1/streams/{name}/table").json.get("loading"),
+                      f"the snapshot of {table}", lambda loading: loading is False)
+            assert self.server.request("POST", f"/v1/streams/{table}:trim", before).status == 200
 
     def kill_source(self):
         for pid in self.server.programs("source-"):
@@ -167,7 +172,7 @@ class Capture:
     def events(self):
         return [self.add_view, self.trim, self.kill_source, self.kill_server, self.reset_source]
 
-    def expect(self, sql, read):
+    def wait(self, read, goal, accept):
         def probe():
             state = self.server.connector("in")["state"]
             assert state != "failed", describe(self.server, "in")
@@ -175,9 +180,11 @@ class Capture:
                 self.server.request("POST", "/v1/connectors/in:restart")
             return read()
 
+        until(probe, lambda: f"{goal}\n{describe(self.server, 'in')}", seconds=PATIENCE, interval=0.1, accept=accept)
+
+    def expect(self, sql, read):
         expected = multiset(row.values() for row in self.bank.database.execute(sql))
-        until(probe, lambda: f"{sql}: {expected}\n{describe(self.server, 'in')}", seconds=PATIENCE, interval=0.1,
-              accept=lambda rows: rows is not None and multiset(rows) == expected)
+        self.wait(read, f"{sql}: {expected}", lambda rows: rows is not None and multiset(rows) == expected)
 
     def expect_views(self):
         def read(view):
