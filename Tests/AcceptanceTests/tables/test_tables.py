@@ -116,6 +116,9 @@ def test_retention_waits_for_a_table_that_cannot_store_its_rows(fresh):
     server.create("t", {"table": True})
     for start in range(0, 3000, 500):
         change(server, "t", [(n, {"text": "x" * 1000}) for n in range(start, start + 500)])
+        if start == 0:
+            # The first rows fit only if their step does not include later ones.
+            assert len(rows(server, "t")) == 500
     assert server.request("PATCH", "/v1/streams/t", {"retention": {"age": "1s"}}).status == 200
     until(lambda: ("query_retrying", "t") in kinds(problems(server)), interval=0.2)
     assert server.request("POST", "/v1/streams/t:trim", {"before": "tail"}).status == 503
