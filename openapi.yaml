@@ -293,7 +293,9 @@ paths:
       security: [{ token: [streams:manage] }]
       tags: [streams]
       summary: Trim a stream
-      description: Deletes the records that are older than the given time from every shard of the stream.
+      description: |
+        Deletes the records that are older than the given time from every shard of the stream. A table keeps its rows, and
+        returns 503 while its source is in the middle of a snapshot.
       parameters:
         - $ref: "#/components/parameters/dryRun"
       requestBody:
@@ -6409,9 +6411,12 @@ components:
           description: The stream to read from. It must exist.
           $ref: "#/components/schemas/StreamName"
         start: &sub_start
-          description: The position at which delivery starts.
+          description: |
+            The position at which delivery starts. With `rows`, the current rows of a table or view come first, and then
+            their changes. The subscription then reads the view `NAME.rows`, which is created and deleted with it. That
+            requires the scopes `queries:manage`, `streams:append` and `streams:read` for this name.
           anyOf: &start
-            - { enum: [earliest, tail] }
+            - { enum: [earliest, tail, rows] }
             - { $ref: "#/components/schemas/AtTime" }
           default: earliest
         ordering: &sub_ordering
@@ -6677,6 +6682,9 @@ components:
           $ref: "#/components/schemas/UInt64"
         start:
           anyOf: *start
+        rows_of:
+          description: The table or view that was requested with the start `rows`. `stream` is then the view that copies it.
+          $ref: "#/components/schemas/StreamName"
         ordering: { enum: [key, shard, none] }
         ack_deadline:
           description: |

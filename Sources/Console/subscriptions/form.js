@@ -246,6 +246,7 @@ export function createSubscription(stream) {
               ["earliest", "The oldest record"],
               ["tail", "New records only"],
               ["time", "A time"],
+              ["rows", "The current rows of a table or view"],
             ],
           }),
           field({

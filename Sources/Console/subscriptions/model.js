@@ -32,6 +32,7 @@ import { badge } from "../ui/basics.js";
  * @property {string} name
  * @property {string} stream
  * @property {string} start
+ * @property {string} [rows_of]
  * @property {string} [where]
  * @property {string} [select]
  * @property {"key" | "shard" | "none"} ordering

@@ -73,7 +73,8 @@ function settings({ delivery, ordering, start, dead_letter: deadLetter, ...rest 
         ["Ordering", ordering === "none" ? "None" : `By ${ordering}`],
         [
           "Started at",
-          start === "earliest" ? "The oldest record" : start === "tail" ? "New records only" : start.slice(1),
+          { earliest: "The oldest record", tail: "New records only", rows: `The rows of ${rest.rows_of}` }[start] ??
+            start.slice(1),
         ],
         rest.delay ? ["Delay", `${rest.delay} after the append`] : null,
         isPull ? ["Ack deadline", rest.ack_deadline] : ["Timeout", delivery.timeout],

@@ -67,7 +67,10 @@ package final class Queries: Sendable {
       // At the end of a snapshot, its records show which rows it lacks.
       findCut(in: [stream], from: [stream.shards.map(\.tail)], on: executor) { [self] cut in
         guard cut.isComplete else { return reply(nil) }
-        positions(of: table, on: executor) { reply($0?.position?.offsets.first) }
+        // A snapshot that begins meanwhile lies after the cut.
+        positions(of: table, on: executor) { summary in
+          reply(summary?.position?.offsets.first.map { zip($0, cut.offsets[0]).map(min) })
+        }
       }
     }
     placement.start()

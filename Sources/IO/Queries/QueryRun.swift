@@ -474,6 +474,9 @@ final class QueryRun {
     var progress = before
     progress.input = source.position
     progress.counts.add(counts)
+    progress.isPublishing =
+      settings.definition.publishesCommits && source.planner.isUnpublished
+      && (before.isPublishing || changes > 0)
     if query.kind == .view { progress.changes += changes }
     let bytes = frames.frames.isEmpty ? 0 : frames.byteCount + Self.groupOverheadBytes
     let hasStatePart = frames.frames.first?.shard == query.journal.id

@@ -310,6 +310,7 @@ package final class QueryRunner {
       let isCurrent = run?.hasStepped == true || stop != nil
       // The first step switches to the rows of a new statement.
       guard isCurrent || query.statementNumber == 0 || state.isStale else { return }
+      if progress.isPublishing, stop == nil { return reads.servePinned(from: session, in: state) }
       let position = isCurrent && run?.planner?.isUnpublished != true ? progress.input : nil
       reads.serve(from: session, commit(progress), in: state, at: position, stoppedBecause: stop)
     } else if let session = standby?.session, case .loaded(let progress, _) = standby?.phase {

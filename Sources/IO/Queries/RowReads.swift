@@ -127,6 +127,19 @@ final class RowReads {
     }
   }
 
+  /// Runs only the reads that continue a snapshot of `session`.
+  func servePinned(from session: any ContinuousSession, in state: QueryStatus.State) {
+    let all = waiting
+    waiting = []
+    for entry in all {
+      if entry.read.request.snapshot.flatMap({ snapshots[$0] })?.session === session {
+        run(entry.read, in: session, nil, state)
+      } else {
+        waiting.append(entry)
+      }
+    }
+  }
+
   func failAll(_ failure: RowsFailure) {
     let all = waiting
     waiting = []
@@ -178,7 +191,7 @@ final class RowReads {
     timer = waiting.first.map { executor.schedule(after: $0.deadline - now) { again(()) } }
     let limit = DurationText.format(services.tuning.readWaitMax)
     for entry in expired {
-      let goal = entry.read.tails.isEmpty ? "load its rows" : "catch up with its input"
+      let goal = entry.read.tails.isEmpty ? "load or publish its rows" : "catch up with its input"
       entry.read.reply(
         .failure(
           .unavailable(

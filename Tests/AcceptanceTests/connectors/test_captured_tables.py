@@ -5,8 +5,8 @@ SEED repeats the statements of a run, but not their timing. MYSQL_BIN selects My
 
 import collections
 import contextlib
-import datetime
 import decimal
+import itertools
 import os
 import random
 import signal
@@ -146,12 +146,9 @@ class Capture:
         create(self.server, "views", name, self.views[name])
 
     def trim(self):
-        """Spares the records of a snapshot in progress: trimming those causes `copy_differs`, and needs a reset."""
-        before = {"before": f"@{datetime.datetime.now(datetime.UTC):%Y-%m-%dT%H:%M:%S.%f}"[:-3] + "Z"}
         for table in TABLES:
-            self.wait(lambda name=table: self.server.get(f"/v1/streams/{name}/table").json.get("loading"),
-                      f"the snapshot of {table}", lambda loading: loading is False)
-            assert self.server.request("POST", f"/v1/streams/{table}:trim", before).status == 200
+            self.wait(lambda name=table: self.server.request("POST", f"/v1/streams/{name}:trim", {"before": "tail"}),
+                      f"a trim of {table}, which is rejected during a snapshot", lambda answer: answer.status == 200)
 
     def kill_source(self):
         for pid in self.server.programs("source-"):
@@ -207,7 +204,8 @@ class Capture:
         for name in (name for name, sql in self.views.items() if sql == TOTAL_SQL):
             totals = [number((record["value"] or {}).get("total")) for record in self.server.read_all(name)]
             # The first view can be older than the first snapshot.
-            assert set(totals[1:] if name == "view0" and totals[0] is None else totals) == {TOTAL}, (name, totals)
+            later = itertools.dropwhile(lambda total: total is None, totals) if name == "view0" else totals
+            assert set(later) == {TOTAL}, (name, totals)
 
 
 @pytest.fixture(params=["postgres", "mysql"])

@@ -7,6 +7,7 @@ from decimal import Decimal
 import pytest
 
 from support import log_source, scripted_source
+from support.copies import perform_action, problems_of
 from support.log_source import Log, change, columns
 from support.polling import until
 from support.query_api import append, create, rows, wait_for, wait_for_records
@@ -167,6 +168,22 @@ def test_a_paid_invoice_is_not_open_and_long_results_cause_a_warning(server, tmp
     server.create("plain")
     append(server, "plain", [{"a": 10.1, "b": 20.2}])
     assert run(server, "SELECT a + b FROM plain")["rows"] == [[10.1 + 20.2]]
+
+
+def test_a_view_that_is_older_than_the_declaration_is_exact_or_has_a_problem(server, tmp_path):
+    log = Log(tmp_path, "empty", "used")
+    for table in ("empty", "used"):
+        server.create(table, {"table": True})
+        create(server, "views", f"{table}.sum", f"SELECT sum(amount) AS total FROM {table}")
+    assert server.request("PUT", "/v1/connectors/in", log.settings).status == 201
+    load(server, log, used=[{"amount": 10.1}, {"amount": 20.2}])
+    log.commit(*(columns(table, id=INTEGER, amount=scale(2)) for table in ("empty", "used")))
+    load(server, log, empty=[{"amount": 10.1}, {"amount": 20.2}])
+    assert rows(server, "empty.sum") == {"[]": {"total": 30.3}}
+    [problem] = until(lambda: problems_of(server, "empty.sum", "used.sum"), interval=0.2)
+    assert (problem["kind"], problem["resource"]["name"]) == ("query_column_changed", "used.sum")
+    perform_action(server, problem)
+    until(lambda: rows(server, "used.sum") == {"[]": {"total": 30.3}})
 
 
 def test_declared_columns_exist_without_values(server, tmp_path):

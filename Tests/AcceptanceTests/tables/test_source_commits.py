@@ -50,7 +50,10 @@ def test_a_snapshot_removes_the_rows_that_it_lacks_and_appears_at_once(server, t
     wait_for(server.start(), "/v1/views/ids", lambda view: view["records_in"] == "7")
     assert len(server.get("/v1/views/ids/rows").json["items"]) == 4
 
-    assert not is_table or server.get("/v1/streams/t/table").json["loading"] is True
+    if is_table:
+        assert server.get("/v1/streams/t/table").json["loading"] is True
+        refusal = server.request("POST", "/v1/streams/t:trim", {"before": "tail"})
+        assert refusal.status == 503 and "snapshot" in refusal.json["detail"], refusal
     log.commit(mark("t", "COMPLETE"))
     log.commit(change("t", {"id": 2}))
     wait_for_ids(server, "ids", [1, 2, 7, 8])
@@ -103,6 +106,29 @@ def test_a_snapshot_completes_a_table_that_began_with_trimmed_records(server, tm
     wait_for(server, "/v1/streams/t/table", lambda table: table["complete"] and not table["loading"])
     assert server.get("/v1/streams/t/table").json["warnings"] == []
     wait_for_ids(server, "t", [1])
+
+
+def test_a_commit_that_exceeds_one_step_of_a_view_appears_at_once(server, tmp_path):
+    log = capture(server, tmp_path, "t", table=True)
+    create(server, "views", "wide", "SELECT id, turn, printf('%.*c', 100000, 'x') AS text FROM t")
+    create(server, "views", "turns", "SELECT min(turn) AS low, max(turn) AS high, count(text) AS n FROM wide")
+    create(server, "views", "mixed", "SELECT t.id FROM t JOIN turns ON turns.low = t.turn")
+    assert "different commits" in wait_for(server, "/v1/views/mixed", lambda view: view["warnings"])["warnings"][0]
+
+    def turn_of(key):
+        return server.get(f"/v1/views/wide/rows/{key}").json.get("turn", 0)
+
+    def has_arrived(turn):
+        first, last = turn_of(100), turn_of(249)
+        assert first <= last
+        return first == turn
+
+    for turn in (1, 2):
+        log.commit(*(change("t", {"id": n, "turn": turn}) for n in range(100, 250)))
+        until(lambda turn=turn: has_arrived(turn), interval=0.001)
+    assert rows(server, "turns") == {"[]": {"low": 2, "high": 2, "n": 150}}
+    states = {tuple(record["value"].values()) for record in server.read_all("turns")}
+    assert states <= {(None, None, 0), (1, 1, 150), (2, 2, 150)}
 
 
 def test_a_view_of_transfers_never_shows_another_total(server, tmp_path):

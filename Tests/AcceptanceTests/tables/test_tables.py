@@ -7,6 +7,7 @@ import shutil
 import pytest
 
 from support.backups import take as take_backup
+from support.consumers import ack, pull, take
 from support.data_files import data, tool
 from support.monitoring import kinds, problems
 from support.polling import until
@@ -101,6 +102,29 @@ def test_an_existing_stream_becomes_a_table_and_says_what_it_lacks(server, name)
     assert server.get(f"/v1/views/{name}/rows").status == 404
 
 
+def test_a_subscription_starts_with_the_rows_and_owns_the_view_of_them(server, name):
+    path, settings = f"/v1/subscriptions/{name}", {"stream": name, "start": "rows"}
+    server.create(name)
+    assert "declare" in server.request("PUT", path, settings).json["detail"]
+    assert server.request("PATCH", f"/v1/streams/{name}", {"table": True}).status == 200
+    values = [{"id": 2**63 + 1, "a": {"b": [1.5, None, True]}, "c": None, "d": False}, {}, [1, "x"], "text", 7]
+    change(server, name, [("gone", 1), *enumerate(values), ("gone", None)])
+    trim(server, name)
+    assert server.request("PUT", path, {**settings, "dead_letter": {"stream": "missing"}}).status >= 400
+    assert server.get(f"/v1/views/{name}.rows").status == 404
+
+    created = server.request("PUT", path, settings)
+    assert created.status == 201, created
+    assert [created.json[field] for field in ("stream", "start", "rows_of")] == [f"{name}.rows", "rows", name]
+    assert [server.request("PUT", path, {**settings, "start": start}).status for start in ("rows", "tail")] == [200, 409]
+    assert [message["record"]["value"] for message in take(server, name, len(values))] == values
+    assert server.request("DELETE", path).status == 204
+    assert server.get(f"/v1/views/{name}.rows").status == 404
+
+    server.create(f"{name}.rows")
+    assert "another name" in server.request("PUT", path, settings).json["detail"]
+
+
 def test_a_key_is_erased_only_after_its_row_is_deleted(server, name):
     server.create(name, {"table": True})
     change(server, name, [("ada", {"name": "Ada"})])
@@ -135,7 +159,8 @@ def test_the_rows_equal_a_model_despite_trims_kills_and_a_restore(fresh, tmp_pat
     server = fresh().start()
     server.create("t", {"table": True, "shards": rng.choice([1, 4])})
     assert "tables" in server.get("/v1/cluster").json["features"]
-    replica, views = Replica(server, "/v1/views/t/rows?live=sse"), []
+    replica, views, subscribed = Replica(server, "/v1/views/t/rows?live=sse"), [], {}
+    subscription_turn = rng.randrange(12)
     replica.step()
     # The first turn writes more than the 256 KiB of one page of a live snapshot. The rows are few and large, because
     # SQL workers have a low priority and get little CPU time beside other tests.
@@ -145,6 +170,8 @@ def test_the_rows_equal_a_model_despite_trims_kills_and_a_restore(fresh, tmp_pat
                  for _ in range(rng.choice([1, 20, 100]) if turn else 600)]
         change(server, "t", pairs)
         model = {key: value for key, value in {**model, **dict(pairs)}.items() if value and "v" in value}
+        if turn == subscription_turn:
+            assert server.request("PUT", "/v1/subscriptions/s", {"stream": "t", "start": "rows"}).status == 201
         action = rng.choice(["trim", "kill", "view", "reader", "nothing"])
         if action == "view":
             views.append(create(server, "views", f"v{turn}", "SELECT count(*) AS n, total(v) AS v FROM t")["name"])
@@ -161,11 +188,21 @@ def test_the_rows_equal_a_model_despite_trims_kills_and_a_restore(fresh, tmp_pat
         totals = {"n": len(model), "v": sum(value["v"] for value in model.values())}
         assert [rows(server, view) for view in views] == [{"[]": totals}] * len(views)
         if action == "trim":
+            assert turn < subscription_turn or rows(server, "s.rows") == model
             trim(server, "t")
         assert sql(server, "SELECT count(*), total(v) FROM t")["rows"] == [list(totals.values())]
         replica.follow_until(model)
     replica.close()
 
+    def consume():
+        messages = pull(server, "s", wait="100ms", max_messages=1000)["messages"]
+        subscribed.update((message["record"]["key"], message["record"]["value"]) for message in messages)
+        if messages:
+            ack(server, "s", messages)
+        return {key: value for key, value in subscribed.items() if value} == model
+
+    until(consume)
+    assert rows(server, "s.rows") == model
     trim(server, "t")
     take_backup(server, tmp_path / "backup.tar")
     restored = fresh()

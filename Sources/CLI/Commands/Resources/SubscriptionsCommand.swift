@@ -190,7 +190,8 @@ struct SubscriptionsCreate: ClientCommand {
     help: ArgumentHelp(
       """
       Start position: `earliest`, `latest` (or `tail`), or a timestamp such as \
-      2026-01-01T00:00:00Z. (default: earliest)
+      2026-01-01T00:00:00Z. With `rows`, the current rows of a table or view come first, and then \
+      their changes. (default: earliest)
       """, valueName: "POSITION"))
   var start: String?
   @Option(
@@ -206,7 +207,10 @@ struct SubscriptionsCreate: ClientCommand {
 
   func execute() throws(CommandError) {
     var more: JSONObject = ["stream": .string(stream)]
-    if let start { more["start"] = .string(try PositionArgument.parse(start, "--start")) }
+    if let start {
+      more["start"] = .string(
+        start == "rows" ? start : try PositionArgument.parse(start, "--start"))
+    }
     if let ordering { more["ordering"] = .string(ordering) }
     let body = try fields.body(more, isChange: false)
     try fields.filter.explainingErrors { () throws(CommandError) in

@@ -14,6 +14,8 @@ public struct SubscriptionFields: Sendable, Equatable {
   package var filter = FilterFields()
   package var delay: Field<Duration?> = .absent
   package var isDeletedWithStream: Field<Bool> = .absent
+  /// Whether `start` is `rows`. A new subscription then reads the view `ResourceName.rowsView`, which must exist.
+  package var startsWithRows = false
   /// Applies only to a new subscription.
   package var createdBy: String?
   /// Applies only to a new webhook.
@@ -57,8 +59,7 @@ extension SubscriptionFields {
   func patch(
     _ spec: inout SubscriptionSpec, freshSecret: SigningSecret, now: Timestamp
   ) throws(CatalogError) {
-    if case .set(let wanted) = stream, wanted != spec.stream { throw .fixed(field: "stream") }
-    if case .set(let wanted) = start, wanted != spec.start { throw .fixed(field: "start") }
+    if let field = originDifferences(from: spec).first { throw .fixed(field: field) }
     if case .set(let wanted) = ordering, wanted != spec.ordering {
       throw .fixed(field: "ordering")
     }
@@ -66,8 +67,12 @@ extension SubscriptionFields {
     filter.patch(&spec.filter)
     delay.patch(&spec.delay)
     isDeletedWithStream.patch(&spec.isDeletedWithStream)
+    guard spec.rowsOf == nil || !spec.isDeletedWithStream else {
+      throw .invalid(
+        field: "delete_with_stream", reason: "this field cannot be combined with the start rows.")
+    }
     if case .set(let wanted) = deadLetter {
-      guard wanted != spec.stream else {
+      guard wanted != spec.stream, wanted == nil || wanted != spec.rowsOf else {
         throw .invalid(
           field: "dead_letter.stream",
           reason:
@@ -106,11 +111,23 @@ extension SubscriptionFields {
     }
   }
 
+  private func originDifferences(from spec: SubscriptionSpec) -> [String] {
+    var different = FieldDifferences()
+    if stream != spec.rowsOf.map(Field.set) {
+      different.compare(stream, with: spec.stream, "stream")
+    }
+    if spec.rowsOf == nil ? startsWithRows : start != .absent {
+      different.names.append("start")
+    } else {
+      different.compare(start, with: spec.start, "start")
+    }
+    return different.names
+  }
+
   /// Returns the JSON names of the fields that are present and differ from `spec`.
   func differences(from spec: SubscriptionSpec) -> [String] {
     var different = FieldDifferences()
-    different.compare(stream, with: spec.stream, "stream")
-    different.compare(start, with: spec.start, "start")
+    different.names = originDifferences(from: spec)
     different.compare(ordering, with: spec.ordering, "ordering")
     different.compare(ackDeadline, with: spec.ackDeadline, "ack_deadline")
     different.compare(maxInFlight, with: spec.maxInFlight, "max_in_flight")

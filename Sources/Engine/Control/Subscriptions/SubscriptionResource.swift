@@ -108,6 +108,11 @@ extension Engine {
   }
 }
 
+extension ResourceName {
+  /// The view that feeds a subscription which starts with the current rows.
+  package static func rowsView(of subscription: String) -> String { subscription + ".rows" }
+}
+
 extension ResourceChange {
   fileprivate func draftSubscription(
     _ fields: SubscriptionFields, freshSecret: SigningSecret,
@@ -120,6 +125,9 @@ extension ResourceChange {
     var spec = SubscriptionSpec(
       stream: stream, streamIncarnation: 0, start: .earliest, startPlaces: [])
     spec.createdBy = fields.createdBy
+    if fields.startsWithRows {
+      (spec.stream, spec.rowsOf) = (ResourceName.rowsView(of: name), stream)
+    }
     if case .set(let start) = fields.start { spec.start = start }
     if case .set(let ordering) = fields.ordering { spec.ordering = ordering }
     try fields.patch(&spec, freshSecret: freshSecret, now: catalog.time.now)

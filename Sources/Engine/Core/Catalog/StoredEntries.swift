@@ -207,6 +207,7 @@ package struct StoredSubscription: DirectoryDocument {
     var features: Set<Feature> = []
     if spec.isDeletedWithStream { features.insert(.automaticCleanup) }
     if spec.delay != nil { features.insert(.delay) }
+    if spec.rowsOf != nil { features.insert(.tables) }
     if spec.stream == ResourceName.webhookEventsStream { features.insert(.webhookEvents) }
     if spec.filter != nil { features.insert(.filters) }
     if spec.webhook?.credentials.isEmpty == false { features.insert(.webhookAuth) }
@@ -246,6 +247,7 @@ package struct StoredSubscription: DirectoryDocument {
     document.storeCreator(spec.createdBy)
     if spec.isDeletedWithStream { document["delete_with_stream"] = true }
     if spec.hasTimeInIDs { document["time_in_ids"] = true }
+    if let table = spec.rowsOf { document["rows_of"] = .string(table) }
     if spec.expiredRecords > 0 {
       document["expired_records"] = .integer(Int64(spec.expiredRecords))
     }
@@ -324,6 +326,7 @@ extension StoredSubscription {
     spec.createdBy = try reader.creator()
     spec.isDeletedWithStream = reader["delete_with_stream"] == true
     spec.hasTimeInIDs = reader["time_in_ids"] == true
+    spec.rowsOf = try reader.optional("rows_of", \.asString)
     spec.expiredRecords = Int(try reader.optional("expired_records", \.asInteger) ?? 0)
     spec.dismissed.missed = Int(try reader.optional("dismissed_missed", \.asInteger) ?? 0)
     spec.dismissed.failed = Int(try reader.optional("dismissed_failed", \.asInteger) ?? 0)

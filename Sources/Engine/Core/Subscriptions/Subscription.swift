@@ -85,6 +85,8 @@ public struct SubscriptionSpec: Sendable, Equatable {
   /// false for subscriptions of earlier releases, whose IDs must not change.
   package var hasTimeInIDs = false
   package var isDeletedWithStream = false
+  /// The table or view with whose rows the subscription began. `stream` is then a view that copies it.
+  package var rowsOf: String?
   /// The number of unsettled records when the stream expired. It is meaningful only once the stream is gone.
   package var expiredRecords = 0
   package var dismissed = DismissedLosses()

@@ -105,10 +105,17 @@ enum TrimHandlers {
         guard offset > limit else { return delete(before: offset) }
         let anyRow = RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1))
         queries.rows(of: table, anyRow, fresh: true, on: executor) { result in
-          guard let failure = result.failure else { return delete(before: offset) }
-          let detail =
-            "The table has stored the rows of shard \(shard.index) only up to offset \(limit). "
-          reply(.failure(Problem(.ownerUnavailable, detail + failure.message)))
+          if let failure = result.failure {
+            let detail = "The table has not stored all rows of shard \(shard.index). "
+            return reply(.failure(Problem(.ownerUnavailable, detail + failure.message)))
+          }
+          engine.findTrimLimit(of: shard, in: stream, on: executor) { limit in
+            guard offset > limit else { return delete(before: offset) }
+            let detail =
+              "The table's source is in the middle of a snapshot or cannot be reached, and needs "
+              + "these records to find deleted rows. Let it finish, or delete the source."
+            reply(.failure(Problem(.ownerUnavailable, detail)))
+          }
         }
       }
     }

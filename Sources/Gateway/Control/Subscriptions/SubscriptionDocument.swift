@@ -18,6 +18,9 @@ enum SubscriptionDocument {
       "stream": .string(spec.stream), "stream_incarnation": "\(spec.streamIncarnation)",
       "start": "\(spec.start)", "ordering": .string(spec.ordering.rawValue),
     ]
+    if let table = spec.rowsOf {
+      (document["start"], document["rows_of"]) = ("rows", .string(table))
+    }
     spec.filter?.write(into: &document)
     if let delay = spec.delay { document["delay"] = .duration(delay) }
     if spec.isDeletedWithStream { document["delete_with_stream"] = true }
@@ -85,11 +88,12 @@ enum SubscriptionDocument {
     if let stream = try object.name("stream", allowsSystemStream: true) {
       fields.stream = .set(stream)
     }
-    if let text = try object.text("start") {
+    fields.startsWithRows = object["start"] == "rows"
+    if !fields.startsWithRows, let text = try object.text("start") {
       guard let start = SubscriptionStart(text) else {
         throw JSONFields.badValue(
           "/start",
-          "the value must be earliest, tail or a time such as \"@2026-01-01T00:00:00Z\"."
+          "the value must be earliest, tail, rows or a time such as \"@2026-01-01T00:00:00Z\"."
             + TimeZoneHint.text(text))
       }
       fields.start = .set(start)

@@ -26,12 +26,18 @@ enum SubscriptionHandlers {
         WebhookEventReporter.findStream(in: request.engine, on: request.executor, reply: $0)
       }
     }
-    let outcome = try await request.change(.subscription) {
+    let newView = try await RowsView.prepare(for: name, fields, request)
+    let result = await request.wait {
       request.engine.ensureSubscription(
         name, fields, createOnly: createOnly, freshSecret: .generate(), on: request.executor,
         reply: $0)
     }
-    switch outcome {
+    if result.failure != nil, let newView {
+      await request.wait {
+        RowsView.delete(newView, request.engine, on: request.executor, then: $0)
+      }
+    }
+    switch try result.mapError(ResourceKind.subscription.problem).get() {
     case .created(let subscription):
       show(
         subscription, isCreated: true, secret: subscription.spec.webhook?.secrets[0].key, request)
@@ -84,9 +90,13 @@ enum SubscriptionHandlers {
   nonisolated(nonsending) static func delete(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let subscription = try request.subscription()
-    try await request.delete(.subscription, subscription.version) {
-      request.engine.deleteSubscription(
-        subscription.name, ifRevision: $0, on: request.executor, reply: $1)
+    let (engine, executor) = (request.engine, request.executor)
+    let view = subscription.spec.rowsOf == nil ? nil : engine.source(of: subscription)?.view
+    try await request.delete(.subscription, subscription.version) { revision, reply in
+      engine.deleteSubscription(subscription.name, ifRevision: revision, on: executor) { result in
+        guard result.failure == nil, let view else { return reply(result) }
+        RowsView.delete(view, engine, on: executor) { reply(result) }
+      }
     }
   }
 

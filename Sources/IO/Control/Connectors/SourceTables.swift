@@ -31,12 +31,42 @@ extension TableAccess {
       guard StreamColumns(schema: schema, following: known) ?? known != known else {
         return change(reply)(.success(stream))
       }
-      engine.declareColumns(schema, of: stream, on: executor, reply: change(reply))
+      let finish = change(reply)
+      engine.declareColumns(schema, of: stream, on: executor) { result in
+        guard known == nil, let queries, case .success(let declared) = result else {
+          return finish(result)
+        }
+        queries.resetEmptyViews(of: declared, on: executor) { finish(result) }
+      }
     } complete: { stream, reply in
       guard engine.stream(of: stream.use)?.table?.spec.isCompleteTable == false else {
         return change(reply)(.success(stream))
       }
       engine.setComplete(true, ofTable: stream, on: executor, reply: change(reply))
+    }
+  }
+}
+
+extension Queries {
+  /// Lets the views that were created before a table's first snapshot learn which of its columns are decimal.
+  fileprivate func resetEmptyViews(
+    of table: Stream, on executor: any Executor, then: @escaping @Sendable () -> Void
+  ) {
+    let views = engine.queries(using: table).filter { view in
+      view.kind == .view
+        && view.spec.inputs.allSatisfy { input in
+          input.isTable
+            && engine.stream(of: input.stream)?.shards.allSatisfy { $0.tail == .zero } == true
+        }
+    }
+    guard !views.isEmpty, table.spec.columns?.declared.contains(where: { $0.scale != nil }) == true
+    else { return then() }
+    // A view that this misses has the problem `query_column_changed`.
+    let all = JoinAll<Void>(views.count) { _ in then() }
+    for (index, view) in views.enumerated() {
+      reset(view, ifRevision: nil, client: view.createdBy, on: executor) { _ in
+        all.finish(index, ())
+      }
     }
   }
 }

@@ -274,9 +274,26 @@ package final class StepSource {
     }
     queries.findCut(
       in: streams, from: known, on: executor,
-      reply: resume { source, cut in
-        source.cut = cut
-        source.plan()
+      reply: resume { source, cut in source.extend(cut, toCommitsOfViews: source.streams.indices) })
+  }
+
+  /// A view serves its rows only between the commits that it publishes, so their offsets divide none.
+  private func extend(_ found: CommitCut, toCommitsOfViews inputs: Range<Int>) {
+    guard let input = inputs.first(where: { streams[$0].view?.publishesCommits == true }),
+      let view = streams[input].view
+    else {
+      cut = found
+      return plan()
+    }
+    readRows(
+      view, RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1)), false,
+      resume { source, result in
+        var cut = found
+        switch result {
+        case .success(let page): cut.offsets[input] = zip(cut.offsets[input], page.offsets).map(max)
+        case .failure: cut.isComplete = false
+        }
+        source.extend(cut, toCommitsOfViews: input + 1..<inputs.upperBound)
       })
   }
 

@@ -37,6 +37,8 @@ struct QueryProgress: Equatable, Sendable {
   var state = StateLog()
   /// While a view is being reset, the key of the last row whose removal was appended.
   var clearedThrough: ByteBuffer?
+  /// Whether a view's rows may have only a part of a commit that is too large for one step.
+  var isPublishing = false
 }
 
 // MARK: JSON
@@ -79,6 +81,7 @@ extension QueryProgress {
       ]
     }
     if clearedThrough != nil { document["cleared"] = bytes(clearedThrough) }
+    if isPublishing { document["publishing"] = true }
     return ByteBuffer(string: JSONValue.object(document).text())
   }
 
@@ -132,7 +135,8 @@ extension QueryProgress {
       counts: QueryCounts(
         recordsIn: counts[0], recordsOut: counts[1], rejections: Array(counts.dropFirst(2))),
       changes: Offset(try number(document["changes"])),
-      state: StateLog(stored: stored, sweep: sweep), clearedThrough: try bytes(document["cleared"]))
+      state: StateLog(stored: stored, sweep: sweep), clearedThrough: try bytes(document["cleared"]),
+      isPublishing: document["publishing"] == true)
   }
 }
 

@@ -49,22 +49,45 @@ package struct Pipeline {
 
   /// Warns about incomplete tables, and about aggregates and lookups that take the changes of a table for events.
   func warnings(about inputs: [ContinuousPlan.Input], of query: ContinuousQuery) -> [String] {
-    zip(inputs, query.spec.inputs).compactMap { input, bound in
-      if bound.isTable {
-        // A lookup's statement more likely means the column of its source.
-        let sql = input.role == .source ? query.spec.settings["sql"]?.asString : nil
-        return RecordOnlyColumns.warning(in: sql ?? "", table: input.table)
+    let mixed = mixedCommitsWarning(about: query).map { [$0] } ?? []
+    return mixed
+      + zip(inputs, query.spec.inputs).compactMap { input, bound in
+        if bound.isTable {
+          // A lookup's statement more likely means the column of its source.
+          let sql = input.role == .source ? query.spec.settings["sql"]?.asString : nil
+          return RecordOnlyColumns.warning(in: sql ?? "", table: input.table)
+        }
+        guard engine.stream(of: bound.stream)?.view == nil, query.kind != .table,
+          !input.table.hasSuffix(HistoryName.suffix)
+        else { return nil }
+        guard input.isTable else {
+          return (query.kind == .view || input.role == .latest) && carriesChanges(bound.stream)
+            ? input.undeclaredTableWarning("has the changes of a view or table") : nil
+        }
+        guard bound.start.contains(where: { $0 > .zero }) else { return nil }
+        return "The first records of the table \(input.table) were trimmed or precede `start`, so "
+          + "rows that have not changed since then are missing, unless its source sends them again."
       }
-      guard engine.stream(of: bound.stream)?.view == nil, query.kind != .table,
-        !input.table.hasSuffix(HistoryName.suffix)
-      else { return nil }
-      guard input.isTable else {
-        return (query.kind == .view || input.role == .latest) && carriesChanges(bound.stream)
-          ? input.undeclaredTableWarning("has the changes of a view or table") : nil
-      }
-      guard bound.start.contains(where: { $0 > .zero }) else { return nil }
-      return "The first records of the table \(input.table) were trimmed or precede `start`, so "
-        + "rows that have not changed since then are missing, unless its source sends them again."
+  }
+
+  /// Each view publishes the commits of a source at its own pace.
+  private func mixedCommitsWarning(about query: ContinuousQuery) -> String? {
+    guard query.publishesCommits else { return nil }
+    let streams = query.currentInputs.compactMap { engine.stream(of: $0.stream) }
+    func sources(of stream: Stream) -> [String] {
+      ([stream.use] + upstream(of: [stream.use]).flatMap { $0.currentInputs.map(\.stream) })
+        .compactMap(engine.stream(of:)).flatMap { engine.connectors(that: .write, $0) }
+        .filter(\.isSource).map(\.name)
+    }
+    let view = streams.first { view in
+      view.view != nil
+        && streams.contains {
+          $0.name != view.name && !Set(sources(of: $0)).isDisjoint(with: sources(of: view))
+        }
+    }
+    return view.map {
+      "The view \($0.name) and another input come from the same source, and can be at different "
+        + "commits. To see only whole transactions, read the tables in one statement."
     }
   }
 

@@ -48,10 +48,15 @@ extension Engine {
     plan.publishesCommits =
       plan.kind == .view && plan.inputs[0].isTable && allNodesSupportTables
       && plan.inputs.compactMap { stream(named: $0.stream) }.contains {
-        $0.table != nil || !connectors(that: .write, $0).filter(\.isSource).isEmpty
+        $0.table != nil || $0.view?.publishesCommits == true
+          || !connectors(that: .write, $0).filter(\.isSource).isEmpty
       }
     return plan
   }
+}
+
+extension ContinuousQuery {
+  var publishesCommits: Bool { spec.settings["storage"]?["commits"] == true }
 }
 
 extension Connector {
@@ -62,13 +67,14 @@ extension Connector {
 package struct ChangedColumn: Sendable, Equatable {
   package let stream: String
   package let name: String
-  /// False if the column has more decimal places than the statement rounds to.
+  /// False if the column has decimal places that the statement does not know.
   package let isGone: Bool
 
   package var message: String {
     isGone
       ? "The column \(name) of \(stream) was renamed or dropped, so it is read as NULL."
-      : "The column \(name) of \(stream) now has more decimal places than the statement keeps."
+      : "The decimal places of the column \(name) of \(stream) were declared or increased after "
+        + "the statement began, so its results may be inexact."
   }
 
   /// - Parameter inputs: Those of the current statement.
@@ -82,7 +88,7 @@ package struct ChangedColumn: Sendable, Equatable {
       let frozen = definition.declaredTables.first { $0.name == input.table }?.columns ?? []
       let widened = columns.declared.filter { column in
         let scale = frozen.first { $0.name == column.name }?.scale
-        return scale.map { $0 < column.scale ?? .max } == true
+        return scale.map { $0 < column.scale ?? .max } ?? (bound.isTable && column.scale != nil)
       }
       return (columns.former.map { ($0, true) } + widened.map { ($0.name, false) })
         .filter { input.fields.contains($0.0) }
