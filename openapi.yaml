@@ -5505,7 +5505,9 @@ components:
               type: { description: "The type in the source, or else the JSON type.", type: [string, "null"] }
         state: { description: "`starting`, `running`, `backoff`, or `unknown` if its node does not respond.", type: string }
         complete:
-          description: False if records had been trimmed or lost when the table began, until its source has sent a snapshot.
+          description: |
+            False during the first snapshot, and if records had been trimmed or lost when the table began, until its source
+            has completed a snapshot.
           type: boolean
         loading:
           description: Whether a source has yet to begin, or is in the middle of a snapshot of this table.

@@ -74,10 +74,11 @@ struct QueryFailure: Error, Equatable {
   }
 
   /// Skipping would keep deleted rows, while a reset loses nothing of that view.
-  static func missedChanges(of view: String) -> QueryFailure {
+  /// - Parameter allowsSkip: Version 0.3 allowed it for the changes of a view.
+  static func missedChanges(of view: String, allowsSkip: Bool) -> QueryFailure {
     QueryFailure(
       message: "Changes of \"\(view)\" were trimmed before they were read. Use :reset to "
-        + "start over with its current rows.", remedy: .reset, skip: .gap)
+        + "start over with its current rows.", remedy: .reset, skip: allowsSkip ? .gap : nil)
   }
 
   static func deletedDeadLetters(_ stream: String) -> QueryFailure {

@@ -331,7 +331,7 @@ final class QueryRun {
       case .failed(.trimmed(let stream, _, _))
       where query.kind == .view && plan?.inputs[0].isTable == true
         && engine.stream(named: stream)?.rows != nil:
-        fail(.missedChanges(of: stream))
+        fail(.missedChanges(of: stream, allowsSkip: engine.stream(named: stream)?.table == nil))
       case .failed(let failure): fail(QueryFailure(failure))
       case .caughtUp:
         (phase, skip) = (.idle, nil)

@@ -79,7 +79,8 @@ package final class QueryRunner {
 
   func update(to now: ContinuousQuery) {
     let isReset = now.spec.generation != query.spec.generation
-    let isChanged = now.spec.settings != query.spec.settings
+    // The settings of a table say only whether it is complete.
+    let isChanged = now.spec.settings != query.spec.settings && now.kind != .table
     let rejections = (status.recentRejections, lastRejection)
     let isSwitch = now.statementNumber != query.statementNumber && !isReset
     // The tails of waiting reads belong to the inputs of the previous statement.

@@ -172,7 +172,10 @@ final class RowReads {
         read.reply(
           .failure(isInterrupted ? .interrupted(error.message) : .unavailable(error.message)))
       case .success(let page) where page.version.step != commit?.step ?? page.version.step:
-        read.reply(.failure(.unavailable("The table's latest rows could not be loaded.")))
+        let reason =
+          "The table's latest rows could not be loaded, usually because the disk is full. "
+          + "See /v1/problems."
+        read.reply(.failure(.unavailable(reason)))
       case .success(let page):
         let offsets = commit?.offsets ?? [page.version.changes]
         read.reply(

@@ -37,8 +37,8 @@ def test_postgres_is_captured_followed_and_extended(millrace, postgres, tmp_path
     url = url_of("postgresql", config, with_password=False) + "?sslmode=disable"
     with postgres.connect(database) as connection:
         connection.execute("""
-            CREATE TABLE orders (id int PRIMARY KEY, total numeric(8, 2));
-            INSERT INTO orders SELECT n, n FROM generate_series(1, 1500) n;
+            CREATE TABLE orders (id int PRIMARY KEY, total numeric);
+            INSERT INTO orders SELECT n, n / 10 + 0.1 FROM generate_series(1, 1500) n;
             CREATE TABLE "_line items" (id int PRIMARY KEY);
             CREATE TABLE keyless (id int);
             CREATE SCHEMA old; CREATE TABLE old.orders (id int PRIMARY KEY); INSERT INTO old.orders VALUES (7)""")
@@ -46,6 +46,8 @@ def test_postgres_is_captured_followed_and_extended(millrace, postgres, tmp_path
         assert first.output.splitlines()[1].split() == ["public.orders", "orders", "1,500"]
         assert "millrace views rows orders --follow" in first.output
         assert f"pg_drop_replication_slot('millrace_{database}')" in first.error
+        total = millrace.request("POST", "/v1/sql", {"sql": "SELECT sum(total) - 112049.9, max(total * 3) FROM orders"})
+        assert (total.json["rows"], total.json["warnings"]) == ([[0.1, 450.3]], [])
         connection.execute("DELETE FROM orders WHERE id > 1")
     until(lambda: [row["id"] for row in rows(cli, "orders")], accept=lambda ids: ids == [1])
     summary = cli.terminal("streams", "show", "orders")
@@ -60,6 +62,11 @@ def test_postgres_is_captured_followed_and_extended(millrace, postgres, tmp_path
     assert [table["name"] for table in result["skipped"]] == ["keyless"] and result["complete"]
     assert "public.keyless is not captured" in second.error
     assert names(millrace, "connectors") == [database]
+    with postgres.connect(database) as connection:
+        connection.execute('DROP TABLE "_line items"')
+    assert "--prune" in cli.run("capture", url, code=1).error
+    assert "public._line items" in cli.run("capture", url, "--prune").error
+    assert [route["stream"] for route in millrace.connector(database)["streams"]] == ["orders", "old_orders"]
     cli.run("connectors", "pause", database)
     assert "is paused" in cli.run("capture", url, "old.orders", code=1).error
 
@@ -89,7 +96,8 @@ def test_mariadb_is_captured_only_if_every_check_passes(millrace, mysql, tmp_pat
     url = url_of("mysql", config, with_password=False)
     started = cli.run("capture", url, "a_b=used", "--replace", "--password-file", "password", "--no-wait", "--json")
     assert json.loads(started.output)["complete"] is False
-    result = json.loads(cli.run("capture", url, "--prefix", "shop.", "--json").output)
+    assert "--all" in cli.run("capture", url, "--no-wait").error and names(millrace, "streams") == ["plain", "used"]
+    result = json.loads(cli.run("capture", url, "--all", "--prefix", "shop.", "--json").output)
     assert sorted(table["stream"] for table in result["tables"]) == ["shop.a_b", "used"]
     until(lambda: [row["id"] for row in rows(cli, "used")], accept=lambda ids: ids == [1, 2])
     assert "--name" in cli.run("capture", url + "_other", "--name", database, code=1).error

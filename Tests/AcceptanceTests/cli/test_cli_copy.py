@@ -11,6 +11,7 @@ import threading
 import pytest
 
 from support.cli import Cli
+from support.query_api import rows
 from support.server import Server, drawn_seed
 
 pytestmark = pytest.mark.single
@@ -49,6 +50,23 @@ def test_values_keep_their_bytes_and_records_keep_their_shards(server, cli, name
     assert (copy["shards"], copy["retention"]["age"], copy["labels"]) == (3, None, {"a": "b"})
     server.append(name, 1)
     assert json.loads(cli.run("streams", "copy", name, f"{name}-b", "--json").output)["copied"] == 1
+
+
+def test_the_copy_of_a_table_has_the_rows_whose_records_were_trimmed(server, cli, name):
+    rng, copy = random.Random(drawn_seed()), ("streams", "copy", name, f"{name}-b")
+    server.create(name, {"table": True, "shards": 2})
+
+    def change(count, trims):
+        records = [{"key": str(rng.randrange(9000)), "value": rng.choice([None, 1, {"a": 2}])} for _ in range(count)]
+        assert server.append(name, {"records": records}, ENVELOPE).status == 200
+        assert not trims or server.request("POST", f"/v1/streams/{name}:trim", {"before": "tail"}).status == 200
+
+    for count, trims in (2200, True), (200, False):
+        change(count, trims)
+        cli.run(*copy, "--shards", 3)
+        assert rows(server, f"{name}-b") == rows(server, name)
+    change(1, True)
+    assert "new stream" in cli.run(*copy, code=1).error
 
 
 def test_a_copy_that_would_duplicate_or_misplace_records_is_rejected(server, cli, stream):

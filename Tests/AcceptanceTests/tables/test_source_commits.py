@@ -108,6 +108,21 @@ def test_a_snapshot_completes_a_table_that_began_with_trimmed_records(server, tm
     wait_for_ids(server, "t", [1])
 
 
+def test_readers_of_a_partial_first_snapshot_are_warned_even_without_the_source(server, tmp_path):
+    log = capture(server, tmp_path, "t", table=True)
+    create(server, "views", "ids", "SELECT id FROM t")
+    log.commit(mark("t", "STARTED"))
+    log.commit(change("t", {"id": 1}))
+    wait_for_ids(server, "t", [1])
+    assert not kinds(problems(server))
+    assert server.request("DELETE", "/v1/connectors/in").status == 204
+    for view in ("t", "ids"):
+        assert "first snapshot" in server.get(f"/v1/views/{view}/rows").json["warnings"][0]
+    log.commit(mark("t", "COMPLETE"))
+    assert server.request("PUT", "/v1/connectors/in", log.settings).status == 201
+    wait_for(server, "/v1/streams/t/table", lambda table: table["complete"] and not table["warnings"])
+
+
 def test_a_commit_that_exceeds_one_step_of_a_view_appears_at_once(server, tmp_path):
     log = capture(server, tmp_path, "t", table=True)
     create(server, "views", "wide", "SELECT id, turn, printf('%.*c', 100000, 'x') AS text FROM t")

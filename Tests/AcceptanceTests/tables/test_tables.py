@@ -8,6 +8,7 @@ import pytest
 
 from support.backups import take as take_backup
 from support.consumers import ack, pull, take
+from support.copies import perform_action, problems_of
 from support.data_files import data, tool
 from support.monitoring import kinds, problems
 from support.polling import until
@@ -117,12 +118,34 @@ def test_a_subscription_starts_with_the_rows_and_owns_the_view_of_them(server, n
     assert created.status == 201, created
     assert [created.json[field] for field in ("stream", "start", "rows_of")] == [f"{name}.rows", "rows", name]
     assert [server.request("PUT", path, {**settings, "start": start}).status for start in ("rows", "tail")] == [200, 409]
-    assert [message["record"]["value"] for message in take(server, name, len(values))] == values
+    assert [message["record"]["value"] for message in take(server, name, len(values))] == [
+        value if isinstance(value, dict) else {"_value": value} for value in values]
     assert server.request("DELETE", path).status == 204
     assert server.get(f"/v1/views/{name}.rows").status == 404
 
     server.create(f"{name}.rows")
     assert "another name" in server.request("PUT", path, settings).json["detail"]
+
+
+def test_a_view_that_lost_its_input_continues_only_with_a_reset(server, name):
+    view, path = f"{name}.sum", f"/v1/views/{name}.sum"
+    server.create(name, {"table": True})
+    create(server, "views", view, f'SELECT sum(v) AS v FROM "{name}"')
+    rows(server, view)
+    assert server.request("POST", f"{path}:pause").status == 200
+    wait_for(server, path, lambda status: status["state"] == "paused")
+    change(server, name, [(1, {"v": 5})])
+    trim(server, name)
+    for action in ("resume", "resume?skip=true"):
+        assert server.request("POST", f"{path}:{action}").status == 200
+        wait_for(server, path, lambda status: status["state"] == "failed")
+    assert server.request("POST", f"{path}:reset").status == 200
+    assert rows(server, view) == {"[]": {"v": 5}}
+
+    assert server.request("DELETE", f"/v1/streams/{name}?force=true").status == 204
+    [problem] = until(lambda: [one for one in problems_of(server, view) if "--table" in one["next_step"]], interval=0.2)
+    perform_action(server, problem)
+    assert server.get(f"/v1/streams/{name}").json["table"] is True
 
 
 def test_a_key_is_erased_only_after_its_row_is_deleted(server, name):

@@ -27,10 +27,11 @@ class DeclaredTable(Protocol):
         """The JSON Schema of each column, in the table's order."""
 
 
-def column_schema(schema: Mapping[str, Any], type_name: str, scale: int | None, ignores_case: bool) -> dict[str, Any]:
+def column_schema(schema: Mapping[str, Any], type_name: str, scale: int | None, ignores_case: bool,
+                  has_any_scale: bool = False) -> dict[str, Any]:
     """Adds what the database declares about a column to the JSON Schema of its values."""
     details = {"type": type_name, **({} if scale is None else {"scale": scale}),
-               **({"ignores_case": True} if ignores_case else {})}
+               **({"any_scale": True} if has_any_scale else {}), **({"ignores_case": True} if ignores_case else {})}
     return {**schema, "millrace": details}
 
 

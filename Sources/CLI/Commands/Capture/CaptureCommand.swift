@@ -29,7 +29,7 @@ struct CaptureCommand: ClientCommand {
     help: ArgumentHelp(
       """
       The tables to capture, as TABLE or, in PostgreSQL, SCHEMA.TABLE. Add =STREAM to choose the \
-      name of the stream. The default is all tables that have a primary key.
+      name of the stream. A new source gets all tables that have a primary key by default.
       """, valueName: "table"))
   var tables: [String] = []
   @Option(
@@ -52,8 +52,11 @@ struct CaptureCommand: ClientCommand {
       from a file.
       """, valueName: "JSON"))
   var config: String?
+  @Flag(help: "Add all other tables to an existing source.") var all = false
   @Flag(help: "Replace the rows of existing tables that no other source writes.")
   var replace = false
+  @Flag(help: "Stop capturing the tables that the database no longer has. Their streams remain.")
+  var prune = false
   @Flag(help: "Exit once the source is created, without waiting for the snapshot.")
   var noWait = false
   @OptionGroup var response: ResponseOptions
@@ -77,16 +80,27 @@ struct CaptureCommand: ClientCommand {
     let arguments = tables.map { TableArgument($0, hasSchemas: hasSchemas) }
     let needsPublic = schema.isEmpty && (tables.isEmpty || arguments.contains { $0.schema == nil })
     let client = try response.client()
-    let source = try CaptureSource(
+    var source = try CaptureSource(
       name: name ?? CapturePlan.resourceName(url.database), url: url, settings: try settings(),
       schemas: (needsPublic ? ["public"] : schema) + arguments.compactMap(\.schema), client)
     let advice = try source.check()
     if let advice { Messages.warning(advice) }
-    var offered = try source.discover()
+    let everything = try source.discover()
+    var offered = everything
+    try source.removeRoutes(missingFrom: everything, isAllowed: prune)
     if hasSchemas, tables.isEmpty {
       // The source also reads the schemas of the single tables that earlier runs have named.
       let wanted = (needsPublic ? ["public"] : schema).map(JSONValue.string)
       offered.removeAll { !wanted.contains($0["namespace"] ?? .null) }
+    }
+    if source.existing != nil, tables.isEmpty, schema.isEmpty, !all {
+      // The user may have left tables out on purpose.
+      offered = everything.filter { entry in
+        source.routes.contains { CapturedTable($0).matches(entry) }
+      }
+      if offered.count < everything.count {
+        Messages.notice("to capture the database's other tables too, name them or add --all")
+      }
     }
     let plan = try CapturePlan(
       arguments, offered: offered, routes: source.routes, prefix: prefix,

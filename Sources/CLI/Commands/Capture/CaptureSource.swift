@@ -9,6 +9,8 @@ struct CaptureSource {
   /// The connector as it was before this command, if it existed.
   private(set) var existing: JSONValue?
   private var entityTag: String?
+  /// The elements of the existing source's `streams` that it keeps.
+  private(set) var routes: [JSONValue] = []
   /// The complete configuration, in which `****` stands for a stored secret.
   private(set) var config: JSONValue = [:]
 
@@ -25,6 +27,7 @@ struct CaptureSource {
       try requireSameDatabase(connector)
       try Self.requireNotPaused(connector)
       (existing, entityTag, base) = (connector, response["etag"], connector["config"] ?? [:])
+      routes = connector["streams"]?.asArray ?? []
     } else if url.system == .postgres {
       let suffix = name.lowercased().map { $0.isLetter || $0.isNumber ? String($0) : "_" }.joined()
       let slot = String("millrace_\(suffix)".prefix(63))
@@ -41,8 +44,6 @@ struct CaptureSource {
     }
     if existing == nil { try requireOwnSlot() }
   }
-
-  var routes: [JSONValue] { existing?["streams"]?.asArray ?? [] }
 
   var slot: String? { url.system == .postgres ? Self.slot(in: config) : nil }
 
@@ -68,6 +69,21 @@ struct CaptureSource {
 
   func discover() throws(CommandError) -> [JSONValue] {
     try run("discover")["streams"]?.asArray ?? []
+  }
+
+  /// A source fails as long as one of its tables is missing.
+  mutating func removeRoutes(missingFrom offered: [JSONValue], isAllowed: Bool) throws(CommandError)
+  {
+    let missing = routes.filter { !offered.contains(where: CapturedTable($0).matches) }
+    guard !missing.isEmpty else { return }
+    let titles = missing.map { CapturedTable($0).title }.joined(separator: ", ")
+    guard isAllowed else {
+      throw CommandError(
+        "the source \"\(name)\" reads tables that no longer exist or cannot be read: \(titles)",
+        hint: "Nothing was changed. Restore them, or add --prune to stop capturing them.")
+    }
+    routes.removeAll(where: missing.contains)
+    Messages.warning("the streams of these tables remain, but get no more changes: \(titles)")
   }
 
   /// Returns the streams that have to be created.

@@ -12,7 +12,7 @@ struct StreamsCopy: ClientCommand {
 
       Keys, headers and values are copied exactly. The copies get new offsets and timestamps. If \
       the destination does not exist, it is created with the source's retention and labels, \
-      and on the same server with its tier.
+      and on the same server with its tier. The copy of a table is a table with the same rows.
 
       With the same number of shards, each record keeps its shard. Otherwise its key selects the \
       shard, and records with the same key stay in order.
@@ -67,9 +67,13 @@ struct StreamsCopy: ClientCommand {
         hint: "Choose another name, or select another server with --to-url or --to-profile.",
         code: ExitCodes.usage)
     }
+    let hasTrimmedRows = original["table"] == true && sourceShards.contains { $0.earliest > 0 }
+    if hasTrimmedRows, copy["table"] != true {
+      Messages.warning("\(destination) is not a table, so it gets only the retained history")
+    }
     let state = try startingState(
       saved: restart ? nil : try file.read(), streams: streams, sourceShards,
-      try writer.shards(of: destination))
+      try writer.shards(of: destination), withRows: hasTrimmedRows && copy["table"] == true)
     let retryPolicy = RetryPolicy(DurationArgument.parse(retryFor) ?? .zero)
     let copier = StreamCopier(
       from: CopyEndpoint(reader, original, retryPolicy),
@@ -111,7 +115,7 @@ struct StreamsCopy: ClientCommand {
         original[$0] != nil
       }
       // Copies are also made to keep the records of an expiring stream, so expiry is never the default.
-      for field in ["shards", "retention", "labels"] + (withLifecycle ? lifecycle : []) {
+      for field in ["shards", "retention", "labels", "table"] + (withLifecycle ? lifecycle : []) {
         settings[field] = original[field]
       }
       if !withLifecycle, !lifecycle.isEmpty {
@@ -138,7 +142,8 @@ struct StreamsCopy: ClientCommand {
   }
 
   private func startingState(
-    saved: CopyState?, streams: [String], _ sources: [ShardInfo], _ destinations: [ShardInfo]
+    saved: CopyState?, streams: [String], _ sources: [ShardInfo], _ destinations: [ShardInfo],
+    withRows: Bool
   ) throws(CommandError) -> CopyState {
     let tails = destinations.map(\.tail)
     guard var state = saved, state.streams == streams, state.positions.count == sources.count,
@@ -152,7 +157,10 @@ struct StreamsCopy: ClientCommand {
             + "there is no saved progress to resume from",
           hint: "Copy to a new stream, or use --append to add all records after them.")
       }
-      return CopyState(streams: streams, positions: sources.map(\.earliest), tails: tails)
+      var state = CopyState(
+        streams: streams, positions: sources.map { withRows ? 0 : $0.earliest }, tails: tails)
+      if withRows { state.rowsToken = "" }
+      return state
     }
     guard zip(state.tails, tails).allSatisfy(<=),
       zip(state.positions, sources.map(\.tail)).allSatisfy(<=)
@@ -162,7 +170,7 @@ struct StreamsCopy: ClientCommand {
           + "example because it was restored from a backup", hint: "Copy to a new stream.")
     }
     // With no page pending, everything after the saved tails is from other clients.
-    if state.pending == nil, append { state.tails = tails }
+    if state.pending == nil, append || state.rowsToken != nil { state.tails = tails }
     Messages.notice("resuming an earlier copy")
     return state
   }

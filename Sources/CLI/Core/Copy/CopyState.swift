@@ -11,6 +11,8 @@ package struct CopyState {
   package var tails: [Int]
   /// The source records from `positions[shard]` up to `end` may have been appended in part.
   package var pending: (shard: Int, end: Int)?
+  /// While the rows of a table are being copied, the token of their next page. It is empty for the first page.
+  package var rowsToken: String?
 
   package init(
     streams: [String], positions: [Int], tails: [Int], pending: (shard: Int, end: Int)? = nil
@@ -65,9 +67,11 @@ package final class CopyStateFile {
         "the saved progress in \(path) is not valid",
         hint: "Use --restart to copy from the beginning.")
     }
-    return CopyState(
+    var state = CopyState(
       streams: streams.map(\.displayText), positions: positions, tails: numbers("tails"),
       pending: pending.isEmpty ? nil : (pending[0], pending[1]))
+    state.rowsToken = json?["rows_token"]?.asString
+    return state
   }
 
   /// The state is durable when this returns.
@@ -77,6 +81,7 @@ package final class CopyStateFile {
       "version": 1, "streams": .array(state.streams.map { .string($0) }),
       "positions": array(state.positions), "tails": array(state.tails),
       "pending": array(state.pending.map { [$0.shard, $0.end] } ?? []),
+      "rows_token": state.rowsToken.map(JSONValue.string) ?? .null,
     ]
     do throws(FileFault) {
       try SmallFile.replace(path, with: json.text().utf8, mode: 0o600)

@@ -7,6 +7,7 @@ package struct CopyEndpoint {
   let name: String
   /// The stream's fixed content type.
   let contentType: String?
+  package let isTable: Bool
   private let client: Client
   private let incarnation: String
   private let retryPolicy: RetryPolicy
@@ -15,6 +16,7 @@ package struct CopyEndpoint {
     (self.client, self.retryPolicy) = (client, retryPolicy)
     name = stream["name"]?.displayText ?? ""
     contentType = stream["content_type"]?.asString
+    isTable = stream["table"] == true
     incarnation = stream["incarnation"]?.displayText ?? ""
   }
 
@@ -45,6 +47,29 @@ package struct CopyEndpoint {
       )
     }
     return (page.records.map(CopiedRecord.init), end, false)
+  }
+
+  /// Reads a page of a table's rows, which includes the records before `offsets`. `next` is nil after the last page.
+  func readRows(token: String) throws(CommandError) -> (
+    rows: [CopiedRecord], offsets: [Int], next: String?
+  ) {
+    let query = [("page_size", "1000"), token.isEmpty ? ("fresh", "true") : ("page_token", token)]
+    let response = try client.send(
+      ClientRequest("GET", ClientRequest.path("views", name, "rows"), query: query),
+      retryPolicy: retryPolicy)
+    var members: [String: JSONSlice] = [:]
+    JSONSlice(response.body[...]).forEachMember { name, member in
+      members[name] = member
+      return true
+    }
+    guard let rows = members["items"]?.elements,
+      let cursor = try? Cursor(decoding: members["cursor"]?.text ?? "")
+    else { throw CommandError("the table \(name) returned no page of rows") }
+    if token.isEmpty { members["warnings"]?.elements?.forEach { Messages.warning($0.text) } }
+    return (
+      rows.map(CopiedRecord.init), cursor.positions.map { Int($0.rawValue) },
+      members["next_page_token"].flatMap { $0.text.isEmpty ? nil : $0.text }
+    )
   }
 
   /// Appends only if the shard's tail is `tail`, which makes the request safe to retry.
@@ -134,6 +159,7 @@ package final class StreamCopier {
             + "trimming before they could be copied")
       }
     }
+    while let token = state.rowsToken { try copyRows(from: token) }
     let resumed = state.pending.map { [$0] } ?? []
     for (shard, end) in resumed + ends.enumerated().map({ ($0.offset, $0.element) }) {
       while state.positions[shard] < end {
@@ -147,8 +173,33 @@ package final class StreamCopier {
     try file.write(state)
   }
 
+  /// The records after the first page are copied later, and bring all pages up to date. Rows are therefore safe to
+  /// repeat after an interruption.
+  private func copyRows(from token: String) throws(CommandError) {
+    let (rows, offsets, next) = try source.readRows(token: token)
+    // A repeated first page could lack a row that the earlier attempt has copied, so its delete must follow.
+    if state.positions.allSatisfy({ $0 == 0 }) { state.positions = offsets }
+    try file.write(state)
+    let batches = Dictionary(grouping: rows) {
+      KeyHash.shardIndex(of: KeyHash.xxh64($0.key ?? ""), shardCount: state.tails.count)
+    }
+    for (target, batch) in batches.ordered(by: { $0.key < $1.key }) {
+      try write(batch[...], to: target)
+    }
+    state.rowsToken = next
+    try file.write(state)
+    if Terminal.error.isTerminal {
+      Terminal.error.write("\r\u{1b}[K\(Readable.number(copied)) copied")
+    }
+  }
+
   private func copyPage(of shard: Int, _ offsets: Range<Int>) throws(CommandError) {
     let (records, end, isTrimmed) = try source.read(shard: shard, offsets)
+    guard !isTrimmed || !source.isTable || !destination.isTable else {
+      throw CommandError(
+        "changes of the table \(source.name) were trimmed before they could be copied",
+        hint: "Copy to a new stream, which starts with the current rows.")
+    }
     // A resumed range can take several pages, and stays pending until the last of them.
     state.pending = (shard, max(end, state.pending?.end ?? 0))
     try file.write(state)

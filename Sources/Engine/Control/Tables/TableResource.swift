@@ -60,6 +60,15 @@ extension Engine {
     }
   }
 
+  /// Records that an empty table lacks rows until `setComplete`, even if its source is deleted meanwhile.
+  package func beginFirstSnapshot(
+    ofTable stream: Stream, on executor: any Executor, reply: @escaping CatalogReply<Stream>
+  ) {
+    ResourceChange(.stream, stream.name, self, on: executor).edit(
+      in: catalog.streams, incarnation: stream.incarnation, ifRevision: nil, reply: reply
+    ) { _, document in document.table?.spec.beginFirstSnapshot() }
+  }
+
   /// Records that a source has sent all rows of the table, or that the table has missed records.
   package func setComplete(
     _ isComplete: Bool, ofTable stream: Stream, on executor: any Executor,

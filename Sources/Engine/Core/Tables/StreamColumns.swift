@@ -5,6 +5,8 @@ package struct StreamColumns: Sendable, Equatable {
   /// More than PostgreSQL and MySQL allow in a table.
   private static let countMax = 4096
   private static let formerMax = 256
+  /// SQL treats a decimal without a fixed scale like MySQL's widest, `DECIMAL(65, 30)`.
+  private static let anyScale: Int64 = 30
 
   /// The JSON Schema of each column, in the order of the source's table.
   package private(set) var properties: JSONObject
@@ -23,10 +25,11 @@ package struct StreamColumns: Sendable, Equatable {
 
   package var declared: [DeclaredColumn] {
     properties.map { name, schema in
-      let scale = schema["millrace"]?["scale"]?.asInteger
+      let details = schema["millrace"]
+      let scale = details?["any_scale"] == true ? Self.anyScale : details?["scale"]?.asInteger
       return DeclaredColumn(
         name: name, scale: scale.flatMap { (0...1000).contains($0) ? Int($0) : nil },
-        ignoresCase: schema["millrace"]?["ignores_case"] == true)
+        ignoresCase: details?["ignores_case"] == true)
     }
   }
 

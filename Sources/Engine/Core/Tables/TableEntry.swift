@@ -8,7 +8,12 @@ extension QuerySpec {
     isCompleteTable = start.allSatisfy { $0 == .zero }
   }
 
-  /// False for a table that began after records had been trimmed, until its source has sent a snapshot.
+  /// Whether the table is incomplete only because its first snapshot has not ended.
+  package var hasPartialSnapshot: Bool { settings["loading"] == true }
+
+  package mutating func beginFirstSnapshot() { settings = ["complete": false, "loading": true] }
+
+  /// False during the first snapshot, and for a table that began after records had been trimmed, until a snapshot ends.
   package var isCompleteTable: Bool {
     get { settings["complete"] == true }
     set { settings = ["complete": .bool(newValue)] }

@@ -14,6 +14,8 @@ struct ProblemAction: Sendable {
   private let requests: [(method: String, path: String)]
   /// The body of the PATCH request, of which there is at most one.
   private var patch: JSONValue?
+  /// The paths of the streams that a PUT request creates as tables.
+  private var tablePaths: [String] = []
 
   var isDismissal: Bool { name == .dismiss }
 
@@ -25,6 +27,7 @@ struct ProblemAction: Sendable {
         requests.map { method, path in
           var request: JSONObject = ["method": .string(method), "path": .string(path)]
           if method == "PATCH" { request["body"] = patch }
+          if tablePaths.contains(path) { request["body"] = ["table": true] }
           return .object(request)
         }),
     ]
@@ -50,7 +53,10 @@ struct ProblemAction: Sendable {
       name: .reset,
       requests: streams.flatMap { create(stream: $0).requests } + [
         ("POST", query.resourceKind.path(query.name) + ":reset")
-      ])
+      ],
+      tablePaths: query.spec.inputs.filter(\.isTable).map {
+        ResourceKind.stream.path($0.stream.name)
+      })
   }
 
   static func retry(subscription name: String) -> Self {

@@ -172,7 +172,10 @@ private struct QueryProblemBuilder {
     {
       return ("Create the view \(view.stream.name) again, and then run \(command("reset")).", nil)
     }
-    let creations = missing.map { "`millrace streams create \($0)`, " }.joined()
+    let tables = query.spec.inputs.filter(\.isTable).map(\.stream.name)
+    let creations = missing.map {
+      "`millrace streams create \($0)\(tables.contains($0) ? " --table" : "")`, "
+    }.joined()
     return (
       "To start over with an empty state, run "
         + "\(creations)\(missing.isEmpty ? "" : "and then ")\(command("reset")).",
@@ -224,7 +227,8 @@ private struct QueryProblemBuilder {
 
   /// Without a source, the rows are gone permanently, and only the table's readers are warned.
   var missingRows: HealthProblem? {
-    guard query.kind == .table, !query.spec.isCompleteTable, let stream = engine.output(of: query),
+    guard query.kind == .table, !query.spec.isCompleteTable, !query.spec.hasPartialSnapshot,
+      let stream = engine.output(of: query),
       engine.connectors(that: .write, stream).contains(where: {
         $0.spec.streams.contains(stream.use)
       })
@@ -253,9 +257,10 @@ private struct QueryProblemBuilder {
     guard let last = recent.lastRejectionAt,
       isLoss
         ? status.counts.rejected > query.spec.dismissedRejections : now - last < Self.reportingTime,
-      recent.rejected >= max(Self.rejectedRecordsMin, recent.records * Self.rejectedShareMin)
+      query.kind == .table
+        || recent.rejected >= max(Self.rejectedRecordsMin, recent.records * Self.rejectedShareMin)
     else { return nil }
-    let percent = Int((100 * recent.rejected / recent.records).rounded())
+    let percent = Int((100 * recent.rejected / max(recent.records, 1)).rounded())
     let fate =
       query.spec.deadLetter.map { "The stream \($0.name) has them." }
       ?? (isLoss ? "It has no dead-letter stream." : "They lack a key or are not JSON.")

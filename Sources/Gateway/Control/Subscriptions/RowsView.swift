@@ -22,11 +22,11 @@ enum RowsView {
     let queries = try request.queries()
     let settings = try QuerySettings(
       parsing: ["sql": .string("SELECT * FROM \"\(table)\"")], kind: .view)
-    let plan = try await request.call { request.plan(settings, with: queries, then: $0) }
-    guard plan.inputs[0].isTable else {
+    if let stream = engine.stream(named: table), stream.rows == nil {
       throw JSONFields.badValue(
         "/start", "only a table or view has rows. Use earliest, or declare \(table) as a table.")
     }
+    let plan = try await request.call { request.plan(settings, with: queries, then: $0) }
     let holds = try request.holdQuery(isNew: engine.stream(named: name) == nil, streams: [name])
     defer { withExtendedLifetime(holds) {} }
     let result = await request.wait {

@@ -54,11 +54,14 @@ private final class LastRecordSearch: HistoryConsumer {
   private func search(before end: Offset) {
     let earliest = shard.earliest
     guard end > earliest else {
+      let advice =
+        stream.table == nil
+        ? "" : " A table keeps its rows longer, at /v1/views/\(stream.name)/rows/KEY."
       return fail(
         Problem(
           .recordNotFound,
           "Shard \(shard.index) of the stream \"\(stream.name)\" has no record with the key "
-            + "\"\(key)\".",
+            + "\"\(key)\"." + advice,
           facts: [("shard", .number(shard.index))]))
     }
     window = max(earliest, Offset(end.rawValue - min(windowSize, end.rawValue)))..<end

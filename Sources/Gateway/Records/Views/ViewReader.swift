@@ -96,7 +96,8 @@ extension Request {
       may(.manageQueries, name) && engine.query(other, named: name) != nil
       ? "the \(other.rawValue) with this name is at /v1/\(other.collection)/\(name)"
       : kind == .view && may(.readStreams, name) && engine.stream(named: name) != nil
-        ? "a stream has rows at /v1/views/\(name)/rows only if it is declared as a table"
+        ? "if the stream is declared as a table, its rows are at /v1/views/\(name)/rows, and its "
+          + "status is at /v1/streams/\(name)/table"
         : "create it with PUT /v1/\(kind.collection)/\(name)"
     return Problem(
       kind.notFound, "The \(kind.rawValue) \"\(name)\" does not exist; \(advice).",

@@ -48,17 +48,35 @@ final class SourceRefreshes {
     loading.formUnion(beginning.map(\.incarnation))
     let refreshed = services.executor.confine { [self] (failure: CheckpointFailure?) in
       if let failure { return reply(failure) }
-      for stream in beginning {
-        host.notes.mirrors[stream.incarnation]?.refresh = stream.shards.map(writer.end)
+      begin(beginning[...], host) { [self] failure in
+        guard failure == nil, !host.isInterrupted else { return reply(failure) }
+        let sweep = MirrorSweep(ending, host.notes, extras: writer.extras, services, tables)
+        delete(with: sweep, ending, host, reply)
       }
-      let sweep = MirrorSweep(ending, host.notes, extras: writer.extras, services, tables)
-      delete(with: sweep, ending, host, reply)
     }
     writer.finish(nil) { [services] in
       services.engine.refresh(beginning.flatMap(\.shards), on: services.executor) { error in
         services.executor.execute { refreshed(error.map { CheckpointFailure($0) }) }
       }
     }
+  }
+
+  private func begin(_ streams: ArraySlice<Stream>, _ host: any RefreshHost, reply: @escaping Reply)
+  {
+    var remaining = streams
+    while !host.isInterrupted, let stream = remaining.popFirst() {
+      let ends = stream.shards.map(writer.end)
+      guard stream.table != nil, ends.allSatisfy({ $0 == .zero }) else {
+        host.notes.mirrors[stream.incarnation]?.refresh = ends
+        continue
+      }
+      return tables.beginLoading(stream) { [self, remaining] result in
+        if let failure = result.failure { return reply(failure) }
+        if !host.isInterrupted { host.notes.mirrors[stream.incarnation]?.refresh = ends }
+        begin(remaining, host, reply: reply)
+      }
+    }
+    reply(nil)
   }
 
   private func delete(

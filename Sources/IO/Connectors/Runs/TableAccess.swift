@@ -13,14 +13,18 @@ package struct TableAccess {
   let readRows: (Stream, _ after: ByteBuffer?, @escaping Reply<Page>) -> Void
   /// Stores the properties of a JSON Schema as the stream's columns.
   package let declareColumns: (Stream, JSONValue, @escaping Reply<Void>) -> Void
+  /// Records that the first snapshot of a table has begun.
+  let beginLoading: (Stream, @escaping Reply<Void>) -> Void
   /// Records that the source has sent all rows, if the stream is a table.
   let complete: (Stream, @escaping Reply<Void>) -> Void
 
   package init(
     readRows: @escaping (Stream, ByteBuffer?, @escaping Reply<Page>) -> Void,
     declareColumns: @escaping (Stream, JSONValue, @escaping Reply<Void>) -> Void,
+    beginLoading: @escaping (Stream, @escaping Reply<Void>) -> Void,
     complete: @escaping (Stream, @escaping Reply<Void>) -> Void
   ) {
-    (self.readRows, self.declareColumns, self.complete) = (readRows, declareColumns, complete)
+    (self.readRows, self.declareColumns) = (readRows, declareColumns)
+    (self.beginLoading, self.complete) = (beginLoading, complete)
   }
 }

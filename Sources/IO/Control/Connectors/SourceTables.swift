@@ -38,6 +38,8 @@ extension TableAccess {
         }
         queries.resetEmptyViews(of: declared, on: executor) { finish(result) }
       }
+    } beginLoading: { stream, reply in
+      engine.beginFirstSnapshot(ofTable: stream, on: executor, reply: change(reply))
     } complete: { stream, reply in
       guard engine.stream(of: stream.use)?.table?.spec.isCompleteTable == false else {
         return change(reply)(.success(stream))

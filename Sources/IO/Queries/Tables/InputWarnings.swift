@@ -9,6 +9,7 @@ final class InputWarnings: Sendable {
   private struct Upstream {
     var sources: [Connector] = []
     var beganOnTrimmedInput = false
+    var hasPartialSnapshot = false
   }
 
   private struct State {
@@ -33,13 +34,17 @@ final class InputWarnings: Sendable {
   ) {
     let upstream = upstream(of: view, queries.engine)
     let subject = "the \(view.kind.rawValue) \"\(view.name)\""
-    let finish: @Sendable (Bool) -> Void = { [isTrimmed = upstream.beganOnTrimmedInput] isStopped in
+    let finish: @Sendable (Bool) -> Void = { isStopped in
       var warnings: [String] = []
       if isStopped {
         warnings.append(
           "A source that feeds \(subject) is paused or has failed, so its rows may be out of date.")
       }
-      if isTrimmed {
+      if upstream.hasPartialSnapshot {
+        warnings.append(
+          "A source has not completed its first snapshot, so rows of \(subject) are missing.")
+      }
+      if upstream.beganOnTrimmedInput {
         warnings.append(
           "The input of \(subject) had been trimmed when it began, so rows that have not changed "
             + "since then may be missing.")
@@ -82,7 +87,11 @@ final class InputWarnings: Sendable {
     for query in feeding + [current] {
       for input in query.currentInputs {
         guard let stream = engine.stream(of: input.stream) else { continue }
-        if query.beganOnTrimmed(input, stream) { found.beganOnTrimmedInput = true }
+        if stream.table?.spec.hasPartialSnapshot == true {
+          found.hasPartialSnapshot = true
+        } else if query.beganOnTrimmed(input, stream) {
+          found.beganOnTrimmedInput = true
+        }
         for source in engine.connectors(that: .write, stream)
         where source.isSource && !found.sources.contains(where: { $0.name == source.name }) {
           found.sources.append(source)

@@ -96,7 +96,8 @@ def load_tables(connection, config: dict) -> dict[tuple, Table]:
                    if not publication or publication.publishes_column(oid, column, kind)}
         if columns:
             key = key if key and set(key) <= set(columns) else []
-            properties = {column: column_schema(columns[column].schema, declared, scale_of(base), ignores_case)
+            properties = {column: column_schema(columns[column].schema, declared, scale_of(base), ignores_case,
+                                                has_any_scale=base == "numeric")
                           for column, (declared, base, ignores_case) in zip(names, declarations) if column in columns}
             tables[schema, name] = Table(oid, schema, name, is_partitioned, identity, key, columns, properties,
                                          publication and publication.row_filter(oid, schema_oid), is_deferrable)
