@@ -148,6 +148,14 @@ def test_a_view_that_lost_its_input_continues_only_with_a_reset(server, name):
     assert server.get(f"/v1/streams/{name}").json["table"] is True
 
 
+def test_one_row_that_a_view_rejects_is_a_problem(server, name):
+    server.create(name, {"table": True})
+    change(server, name, [(n, {"v": 1}) for n in range(300)] + [("k" * 5000, {"v": 1})])
+    create(server, "views", f"{name}.all", f'SELECT * FROM "{name}"')
+    [problem] = until(lambda: problems_of(server, f"{name}.all"), interval=0.2)
+    assert problem["kind"] == "query_rejecting" and "less than 1%" in problem["message"]
+
+
 def test_a_key_is_erased_only_after_its_row_is_deleted(server, name):
     server.create(name, {"table": True})
     change(server, name, [("ada", {"name": "Ada"})])

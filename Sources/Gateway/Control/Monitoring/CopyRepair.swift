@@ -83,7 +83,9 @@ struct CopyRepair {
   }
 
   private func reload(replacing: Bool) -> Advice? {
-    guard let stream = streams.first else { return nil }
+    // The copy may have the only remaining rows of an incomplete table.
+    guard let stream = streams.first, !replacing || stream.table?.spec.isCompleteTable != false
+    else { return nil }
     let action = ProblemAction.reset(connector: connector.name, replacing: replacing)
     let next =
       replacing

@@ -257,17 +257,19 @@ private struct QueryProblemBuilder {
     guard let last = recent.lastRejectionAt,
       isLoss
         ? status.counts.rejected > query.spec.dismissedRejections : now - last < Self.reportingTime,
-      query.kind == .table
+      // One rejected record is a row that stays missing or outdated.
+      query.kind == .table || query.spec.inputs[0].isTable
         || recent.rejected >= max(Self.rejectedRecordsMin, recent.records * Self.rejectedShareMin)
     else { return nil }
     let percent = Int((100 * recent.rejected / max(recent.records, 1)).rounded())
+    let share = percent > 0 ? "\(percent)%" : "less than 1%"
     let fate =
       query.spec.deadLetter.map { "The stream \($0.name) has them." }
       ?? (isLoss ? "It has no dead-letter stream." : "They lack a key or are not JSON.")
     let isLate = 2 * status.counts.rejected(as: .late) > status.counts.rejected
     var problem = problem(
       .queryRejecting, .warning,
-      "The \(noun) rejected \(percent)% of its last "
+      "The \(noun) rejected \(share) of its last "
         + "\(HealthProblem.count(Int(recent.records.rounded()), "record")). \(fate)",
       next: query.kind == .table
         ? "Make the resources that write the stream append JSON records with keys."
