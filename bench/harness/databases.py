@@ -64,37 +64,47 @@ def load(server: Any, role: str, definition: dict[str, Any], rows: int) -> dict[
     return {f"{role}_rows_per_second": rows / seconds, f"{role}_mebibytes": peak / 1024}
 
 
-def measure(kind: str, rows: int, server: Any) -> dict[str, float]:
+def find_test_packages() -> None:
+    """The connectors, their drivers and the database servers are those of the tests."""
+    if not (ROOT / ".venv/bin/source-mysql").exists():
+        subprocess.run([ROOT / "scripts/deps.sh", "test"], check=True, stdout=sys.stderr)
+    for directory in (*ROOT.glob(".venv/lib/*/site-packages"), ROOT / "connectors/tests"):
+        site.addsitedir(str(directory))
+
+
+@contextlib.contextmanager
+def filled_database(kind: str, rows: int) -> Iterator[tuple[dict[str, Any], Any]]:
+    """Starts a database server with the table `item`, and yields a connector's configuration and a cursor."""
     database = importlib.import_module(SERVER_MODULES[kind]).Server()
     try:
         database.start()
         name = database.create_database()
-        config = database.config(name)
         with database.connect(name) as connection, connection.cursor() as cursor:
             cursor.execute("CREATE TABLE item (id bigint PRIMARY KEY, name varchar(40), price decimal(12, 2),"
                            f" quantity int, created {TIME_TYPES[kind]}, note text)")
             cursor.execute("INSERT INTO item SELECT seq, concat('item ', seq), seq / 100.0, seq % 50,"
                            f" '2024-02-29 12:34:56', md5(concat(seq)) FROM {SERIES[kind].format(rows)}")
-            server.make_streams(1)
-            result = load(server, "source", {"type": f"source-{kind}", "config": config, "schedule": "once",
-                                             "streams": [{"name": "item", "stream": "s00000"}]}, rows)
-            result |= load(server, "destination", {
-                "type": f"destination-{kind}", "config": config, "stream": "s00000", "target": "copied",
-                "mode": "append_dedup", "primary_key": [["id"]]}, rows)
-            cursor.execute("SELECT count(*) FROM copied")
-            if (count := cursor.fetchone()[0]) != rows:
-                raise RuntimeError(f"destination-{kind} stored {count} of {rows} rows")
-            return result
+            yield database.config(name), cursor
     finally:
         database.remove()
 
 
+def measure(kind: str, rows: int, server: Any) -> dict[str, float]:
+    with filled_database(kind, rows) as (config, cursor):
+        server.make_streams(1)
+        result = load(server, "source", {"type": f"source-{kind}", "config": config, "schedule": "once",
+                                         "streams": [{"name": "item", "stream": "s00000"}]}, rows)
+        result |= load(server, "destination", {
+            "type": f"destination-{kind}", "config": config, "stream": "s00000", "target": "copied",
+            "mode": "append_dedup", "primary_key": [["id"]]}, rows)
+        cursor.execute("SELECT count(*) FROM copied")
+        if (count := cursor.fetchone()[0]) != rows:
+            raise RuntimeError(f"destination-{kind} stored {count} of {rows} rows")
+        return result
+
+
 def databases() -> Report:
-    # The connectors, their drivers and the database servers are those of the tests.
-    if not (ROOT / ".venv/bin/source-mysql").exists():
-        subprocess.run([ROOT / "scripts/deps.sh", "test"], check=True, stdout=sys.stderr)
-    for directory in (*ROOT.glob(".venv/lib/*/site-packages"), ROOT / "connectors/tests"):
-        site.addsitedir(str(directory))
+    find_test_packages()
     report = Report(f"Loading {ROWS:,} rows with the MySQL connectors, compared with the PostgreSQL connectors")
     smaller = "mysql, a quarter of the rows"
     cases = {"postgres": ("postgres", ROWS), "mysql": ("mysql", ROWS), smaller: ("mysql", ROWS // 4)}
