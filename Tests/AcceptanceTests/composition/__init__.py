@@ -4,7 +4,7 @@
 flow. After each round, `checks` compares every output with the `model` and resolves the listed problems.
 
 To add an event, write a function in `events`. To add a kind of resource, subclass `resource.Resource`, as `producers`,
-`queries`, `tables`, `consumers` and `destinations` do, and list the class in `graph`.
+`queries`, `tables`, `declared_tables`, `consumers` and `destinations` do, and list the class in `graph`.
 
 A second scenario, `operations`, applies an operator's `actions` to a smaller graph, which moves between `stores`. A
 `snapshot` rewinds the model to a backup. `ledger` and `churn` model erasures, and changes during a backup.
@@ -17,5 +17,5 @@ import pytest
 
 pytest.register_assert_rewrite(
     *(f"{__name__}.{module}"
-      for module in ("actions", "checks", "churn", "consumers", "ledger", "model", "producers", "queries", "resource",
-                     "tables", "tenants")))
+      for module in ("actions", "checks", "churn", "consumers", "declared_tables", "ledger", "model", "producers",
+                     "queries", "resource", "tables", "tenants")))

@@ -4,7 +4,7 @@ import collections
 
 from support.copies import Database
 
-from .model import DELETE_MARKER, Filter, Reading
+from .model import DELETE_MARKER, Filter, Reading, describe_difference
 from .resource import Resource
 
 
@@ -27,11 +27,6 @@ class TableCopy(Resource):
             self.database.execute("DELETE FROM copied")
 
 
-def describe_difference(found, expected):
-    found, expected = collections.Counter(found), collections.Counter(expected)
-    return None if found == expected else f"lacks {list(expected - found)} and has {list(found - expected)}"
-
-
 class StreamCopy(TableCopy):
     """Has the latest record of each key, unless that record was trimmed and a problem's action accepted the loss."""
 
@@ -39,7 +34,7 @@ class StreamCopy(TableCopy):
     WHERE = Filter(3)
 
     def settings(self):
-        self.reading = Reading(self.stream.log)
+        self.reading = Reading.of_rows(self.stream.log)
         return {
             **super().settings(), "stream": self.stream.name, "where": self.WHERE.sql,
             "select": "_key AS record_key, id", "primary_key": [["record_key"]]}
@@ -59,6 +54,9 @@ class StreamCopy(TableCopy):
 
     def before_action(self, name):
         log = self.reading.log
+        if name == "reset" and log.is_table:
+            self.reading = Reading.of_rows(log)
+            return
         self.reading.excluded |= log.trimmed
         # Without a complete stream, the only action may be one that accepts all differences so far.
         if name == "dismiss" and log.trimmed:

@@ -13,13 +13,14 @@ from support.tiered import COLD
 
 from .client import wait_until
 from .consumers import Consumer, Webhook
+from .declared_tables import Table
 from .destinations import StreamCopy, TableCopy
 from .graph import PRODUCERS, READERS
 from .producers import Appender
 from .queries import AnyView, Continuous
-from .tables import LayeredView, TableView
+from .tables import LayeredView, RowsView, TableView
 
-STAGES = {"change": 1.0, "shortage": 0.35, "outage": 0.35}
+STAGES = {"table": 0.3, "change": 1.0, "shortage": 0.35, "outage": 0.35}
 """The probability that a round has an event of each stage."""
 
 
@@ -46,6 +47,45 @@ def pick(graph, verb, candidates):
     choice = graph.rng.choice(candidates)
     graph.trace(f"  {verb} {getattr(choice, 'name', choice)}")
     return choice
+
+
+def declare_table(graph):
+    """Returns the stream that may be a table, after making it one. Its first records may be lost by then."""
+    [stream] = [table.stream for table in graph.existing(Table)]
+    if not stream.log.is_table:
+        if graph.rng.random() < 0.3:
+            graph.trace(f"  trim {stream}")
+            stream.trim()
+        graph.trace(f"  turn {stream} into a table")
+        stream.declare_table()
+    return stream
+
+
+def readers_of_rows(graph, stream):
+    return [reader for reader in graph.existing((RowsView, StreamCopy)) if reader.stream is stream]
+
+
+@event("table")
+def trim_table(graph):
+    declare_table(graph).trim()
+
+
+@event("table", weight=2)
+def restart_table_reader(graph):
+    """The new view, statement or destination can get the older rows only from the table."""
+    stream = declare_table(graph)
+    stream.trim()
+    reader = pick(graph, "start again with", readers_of_rows(graph, stream))
+    if isinstance(reader, RowsView) and graph.rng.random() < 0.3:
+        return reader.rebuild()
+    reader.delete()
+    with graph.traffic_lock:
+        graph.create_missing()
+
+
+@event("table")
+def trim_unread_rows(graph):
+    trim_unread(graph, readers_of_rows(graph, declare_table(graph)))
 
 
 @event("change", weight=2)
@@ -118,7 +158,11 @@ def resume_during_bucket_outage(graph):
 
 @event("change", weight=3)
 def trim_unread_records(graph):
-    reader = pick(graph, "pause, trim the input and resume", graph.existing((Continuous, Consumer, StreamCopy)))
+    trim_unread(graph, graph.existing((Continuous, Consumer, StreamCopy)))
+
+
+def trim_unread(graph, readers):
+    reader = pick(graph, "pause, trim the input and resume", readers)
     reader.set_paused(True)
     graph.flow(3)
     reader.stream.trim()

@@ -7,11 +7,12 @@ import threading
 
 from .client import Client, wait_until
 from .consumers import Pull, Sink, Webhook
+from .declared_tables import ExpiringTable, Table
 from .destinations import StreamCopy, ViewCopy
 from .producers import Appender, Inbox, Source
 from .queries import AnyView, Query, View
 from .resource import Stream
-from .tables import Layer, LayeredView, TableQuery, TableView
+from .tables import Layer, LayeredView, RowsView, TableQuery, TableView
 from .tenants import Tenant
 
 PRODUCERS = (Inbox, Source)
@@ -42,6 +43,7 @@ class Graph:
             for _ in range(self.rng.choice([1, 1, 2])):
                 self.add(Appender, self.add_stream(tenant, depth=0))
             self.add(Query, self.rng.choice([stream for stream in self.streams if stream.tenant is tenant]))
+        self.add_tables(self.rng.choice([stream for stream in self.streams[1:] if stream.depth == 0]))
         # Every graph has a chain of the greatest length.
         first = self.add(TableView, self.streams[0])
         self.add_layer(LayeredView, self.add_layer(self.rng.choice([LayeredView, TableQuery]), first))
@@ -49,6 +51,13 @@ class Graph:
             self.add(kind)
         for _ in range(2):
             self.add(self.rng.choice(PRODUCERS + READERS))
+
+    def add_tables(self, stream):
+        """Lets `stream` become a table, and adds a table with a short retention. The stream must have no views yet."""
+        stream.may_be_table = True
+        for kind in (Table, RowsView, StreamCopy):
+            self.add(kind, stream)
+        self.resources.append(ExpiringTable(self, stream.tenant))
 
     def switch_to(self, deployment):
         """Sends all further requests to another store that has the same tokens."""
@@ -68,7 +77,12 @@ class Graph:
         if kind is ViewCopy:
             return self.add_view_copy()
         depth_max = 0 if kind in PRODUCERS else DEPTH_MAX - 1 if kind is Query else DEPTH_MAX
-        stream = stream or self.rng.choice([stream for stream in self.streams if stream.depth <= depth_max])
+        # A table would take the endless run of a source for a snapshot, and hold back its views.
+        stream = stream or self.rng.choice([
+            stream for stream in self.streams
+            if stream.depth <= depth_max and not (kind is Source and stream.may_be_table)])
+        if kind is TableView and stream.may_be_table:
+            kind = RowsView
         resource = kind(self, stream.tenant, stream)
         self.resources.append(resource)
         self.trace(f"  add {resource} on {stream}" + (f" into {resource.output}" if kind is Query else ""))

@@ -26,6 +26,9 @@ class Log:
         self.keys: dict[Entry, str] = {}
         self.tails = collections.Counter()
         self.trimmed: set[Entry] = set()
+        self.is_table = False
+        self.before_table: set[Entry] = set()
+        """The records that had been trimmed when the stream became a table. All others count towards its rows."""
         self.is_closed = False
         self.is_deleted = False
         """If true, the copy may lack the last records of the stream."""
@@ -38,6 +41,11 @@ class Log:
 
     def written_by(self, writer):
         return {entry: value for entry, value in self.values.items() if value["writer"] == writer}
+
+    def rows(self, without):
+        """Returns the latest entry of each key that is not deleted, if the entries in `without` are ignored."""
+        latest = {key: entry for entry, key in self.keys.items() if entry not in without}
+        return {key: entry for key, entry in latest.items() if self.values[entry].get(DELETE_MARKER) is None}
 
     def may_have_had(self, entry):
         return self.is_deleted and entry.offset >= self.tails[entry.shard]
@@ -62,6 +70,14 @@ class Reading:
     def __init__(self, log, where=None):
         self.log, self.where = log, where
         self.excluded = set(log.trimmed)
+
+    @classmethod
+    def of_rows(cls, log):
+        """Starts a pass that begins with the current rows, if the stream is a table."""
+        reading = cls(log)
+        if log.is_table:
+            reading.excluded = set(log.before_table)
+        return reading
 
     @property
     def expected(self):
@@ -89,6 +105,11 @@ def totals(entries):
         count, total = rows.get((entry.shard, entry.id % 2), (0, 0))
         rows[entry.shard, entry.id % 2] = count + 1, total + entry.id
     return rows
+
+
+def describe_difference(found, expected):
+    found, expected = collections.Counter(found), collections.Counter(expected)
+    return None if found == expected else f"lacks {list(expected - found)} and has {list(found - expected)}"
 
 
 def describe_missing(items):

@@ -8,6 +8,7 @@ from support.tiered import COLD
 from . import actions, events
 from .checks import check_and_recover
 from .consumers import Pull, Sink, Webhook
+from .declared_tables import Table
 from .graph import PRODUCERS, READERS
 from .ledger import Ledger
 from .producers import Appender, Source
@@ -19,6 +20,7 @@ CHANGES = (
     events.trim_stream, events.trim_unread_records, events.recreate_stream, events.delete_resource,
     events.toggle_tiering, events.replace_statements, events.pause, events.resume, events.revoke_token)
 """What users do between the actions, so that a restore also has to undo changes of the catalog."""
+TABLE_CHANGES = (events.trim_table, events.restart_table_reader, events.trim_unread_rows)
 CHANGE_PROBABILITY = 0.4
 TICK_SECONDS = 0.25
 
@@ -32,6 +34,8 @@ def build(graph):
         stream = graph.add_stream(tenant, depth=0)
         stream.shards, stream.tier = shards, tier
         graph.add(Appender, stream)
+    if graph.deployment.binary == BINARY:  # An earlier release may lack declared tables.
+        graph.add_tables(graph.rng.choice(graph.streams))
     for kind in (Source, Query, View, TableView, LayeredView, Pull, Webhook, Sink):
         graph.add(kind)
     graph.add(graph.rng.choice(PRODUCERS + READERS))
@@ -74,12 +78,18 @@ def play_operations(graph, rounds):
     build(graph)
     graph.create_missing()
     check_and_recover(graph)
+    changes = CHANGES
+    if graph.existing(Table):
+        # Every backup then has rows whose records are gone.
+        events.trim_table(graph)
+        check_and_recover(graph)
+        changes += TABLE_CHANGES
     with actions.Operator(graph, planner) as operator:
         plan = draw_actions(operator, planner, is_cluster_run)
         for number in range(1, rounds + 1):
             graph.deployment.choose_node(planner)
             if planner.random() < CHANGE_PROBABILITY:
-                apply_under_load(graph, number, planner.choice(CHANGES), graph)
+                apply_under_load(graph, number, planner.choice(changes), graph)
                 check_and_recover(graph)
             action = next(plan)
             if number == rounds and operator.backups and not operator.created and operator.store.binary == BINARY:

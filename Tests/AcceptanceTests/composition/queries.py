@@ -115,7 +115,8 @@ class View(AnyView):
 
     def settings(self):
         columns = "_shard AS shard, id % 2 AS bucket, count(*) AS records, sum(id) AS total"
-        return {"sql": f'SELECT {columns} FROM "{self.stream}" GROUP BY _shard, id % 2'}
+        records = f"{self.stream}$history" if self.stream.may_be_table else self.stream
+        return {"sql": f'SELECT {columns} FROM "{records}" GROUP BY _shard, id % 2'}
 
     def start_over(self):
         self.reading = Reading(self.stream.log)

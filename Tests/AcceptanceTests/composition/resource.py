@@ -1,7 +1,10 @@
 """The interface of a node in the graph, and streams."""
 
+import functools
+
 from support.tiered import COLD
 
+from .client import wait_until
 from .model import Entry, Log
 
 
@@ -100,11 +103,13 @@ class Stream:
 
     def __init__(self, graph, tenant, depth):
         """`depth` is the number of queries between the producers and this stream."""
-        self.tenant, self.depth = tenant, depth
+        self.graph, self.tenant, self.depth = graph, tenant, depth
         self.name = f"{tenant.name}.stream{graph.next_number()}"
         self.path = f"/v1/streams/{self.name}"
         self.shards = graph.rng.choice([1, 2])
         self.tier = graph.rng.choice([None, COLD])
+        self.may_be_table = False
+        """If true, an incarnation can be created as a table, or become one."""
         self.log, self.cursor = Log(), None
         self.log.is_deleted = True
 
@@ -120,13 +125,22 @@ class Stream:
         return self.exists and not self.log.is_closed
 
     def create(self):
-        self.tenant.create("PUT", self.path, {"shards": self.shards, "tier": self.tier})
+        settings = {"shards": self.shards, "tier": self.tier}
+        if self.may_be_table and self.graph.rng.random() < 0.5:
+            self.graph.trace(f"  {self} is a table")
+            settings["table"] = True
+        self.tenant.create("PUT", self.path, settings)
         self.discover()
 
     def discover(self):
         """Starts a new log if the stream was created again, which a query or a problem's action can also do."""
-        if not self.exists and self.tenant.client.call("GET", self.path, expect=(200, 404)).status == 200:
+        if not self.exists and (response := self.tenant.client.call("GET", self.path, expect=(200, 404))).status == 200:
             self.log, self.cursor = Log(), None
+            self.log.is_table = response.json.get("table", False)
+
+    def declare_table(self):
+        self.tenant.client.call("PATCH", self.path, {"table": True})
+        self.log.is_table, self.log.before_table = True, set(self.log.trimmed)
 
     def delete(self):
         self.tenant.client.call("DELETE", f"{self.path}?force=true", expect=(204, 404))
@@ -151,6 +165,11 @@ class Stream:
     def trim(self):
         """Trims every record that the test has read."""
         self.read()
+        # A table rejects the request if its worker does not store the rows in time.
+        expect = (200, 503) if self.log.is_table else (200,)
         for shard, tail in self.log.tails.items():
-            self.tenant.client.call("POST", f"{self.path}/shards/{shard}:trim", {"before": str(tail)})
+            request = "POST", f"{self.path}/shards/{shard}:trim", {"before": str(tail)}, expect
+            wait_until(
+                functools.partial(self.tenant.client.call, *request), f"the trim of {self}",
+                accept=lambda response: response.status == 200)
         self.log.trimmed = set(self.log.values)

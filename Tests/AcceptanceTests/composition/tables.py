@@ -3,11 +3,10 @@
 All of them have the columns of `queries.View`, so that any one can read any other.
 """
 
-import collections
 import contextlib
 import sqlite3
 
-from .model import DELETE_MARKER, Reading, describe_missing
+from .model import DELETE_MARKER, Reading, describe_difference, describe_missing
 from .queries import AnyView, Continuous
 
 
@@ -28,13 +27,13 @@ class TableView(AnyView):
         return self.statement()
 
     def start_over(self):
-        self.versions = [(self.modulus, Reading(self.stream.log))]
+        self.versions = [(self.modulus, Reading.of_rows(self.stream.log))]
 
     def rebuild(self):
         # The model could not tell which records a replacement misses if a later round trimmed them during a pause.
         self.set_paused(False)
         self.tenant.client.call("PATCH", f"{self.path}?rebuild=true", {**self.statement(), "start": "earliest"})
-        self.versions.append((self.modulus, Reading(self.stream.log)))
+        self.versions.append((self.modulus, Reading.of_rows(self.stream.log)))
 
     def sample(self):
         super().sample()
@@ -80,6 +79,43 @@ def rows_of_prefixes(log, entries, modulus):
         yield {bucket: (len(ids), sum(ids.values()) + max(ids.values())) for bucket, ids in enumerate(buckets) if ids}
 
 
+class RowsView(TableView):
+    """Replaces `TableView` on a stream that may be a declared table. Rows have no shard, so prefixes go unchecked."""
+
+    def statement(self):
+        self.modulus = self.graph.rng.choice([2, 3, 4])
+        sql = f"""
+            SELECT length(_key) % 2 AS shard, id % {self.modulus} AS bucket, count(*) AS records,
+                sum(id) + max(id) AS total
+            FROM "{self.stream}" /* {self.graph.next_number()} */ GROUP BY 1, 2"""
+        return {"sql": sql} if self.stream.log.is_table else {"sql": sql, "tables": [self.stream.name]}
+
+    def start_over(self):
+        super().start_over()
+        self.began_on_table = self.stream.log.is_table
+
+    def compare(self):
+        modulus, reading = self.versions[-1]
+        if reading.log.is_deleted:
+            return "reads a deleted stream"
+        if len(self.versions) > 1:
+            return "has a pending replacement"
+        groups = {}
+        for key, entry in reading.log.rows(without=reading.excluded).items():
+            groups.setdefault((len(key) % 2, entry.id % modulus), []).append(entry.id)
+        expected = [(*group, len(ids), sum(ids) + max(ids)) for group, ids in groups.items()]
+        return describe_difference([tuple(row.values()) for row in self.values], expected)
+
+    def before_action(self, name):
+        assert name != "skip" or not self.began_on_table, f"{self} is advised to lose rows that its table still has"
+
+    def after_action(self, name):
+        super().after_action(name)
+        if name == "skip":  # The rows do not show which records were skipped.
+            self.tenant.client.call("POST", f"{self.path}:reset")
+            self.start_over()
+
+
 class Layer(Continuous):
     """Reads the rows of its `parents`, and must come to equal its statement over them, which SQLite computes."""
 
@@ -111,9 +147,8 @@ class Layer(Continuous):
                 database.execute(f'CREATE TABLE "{parent.table}" (shard, bucket, records, total)')
                 database.executemany(
                     f'INSERT INTO "{parent.table}" VALUES (:shard, :bucket, :records, :total)', parent.published)
-            expected = collections.Counter(database.execute(self.sql))
-        found = collections.Counter(tuple(row.values()) for row in self.values)
-        return None if found == expected else f"lacks {list(expected - found)} and has {list(found - expected)}"
+            expected = database.execute(self.sql).fetchall()
+        return describe_difference([tuple(row.values()) for row in self.values], expected)
 
 
 class LayeredView(Layer, AnyView):
