@@ -20,7 +20,7 @@ from .producers import Appender
 from .queries import AnyView, Continuous
 from .tables import LayeredView, RowsView, TableView
 
-STAGES = {"table": 0.3, "change": 1.0, "shortage": 0.35, "outage": 0.35}
+STAGES = {"change": 1.0, "shortage": 0.35, "outage": 0.35}
 """The probability that a round has an event of each stage."""
 
 
@@ -65,12 +65,12 @@ def readers_of_rows(graph, stream):
     return [reader for reader in graph.existing((RowsView, StreamCopy)) if reader.stream is stream]
 
 
-@event("table")
+@event("change", weight=2)
 def trim_table(graph):
     declare_table(graph).trim()
 
 
-@event("table", weight=2)
+@event("change", weight=4)
 def restart_table_reader(graph):
     """The new view, statement or destination can get the older rows only from the table."""
     stream = declare_table(graph)
@@ -83,7 +83,7 @@ def restart_table_reader(graph):
         graph.create_missing()
 
 
-@event("table")
+@event("change", weight=2)
 def trim_unread_rows(graph):
     trim_unread(graph, readers_of_rows(graph, declare_table(graph)))
 

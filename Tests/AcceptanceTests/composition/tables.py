@@ -111,9 +111,9 @@ class RowsView(TableView):
 
     def after_action(self, name):
         super().after_action(name)
-        if name == "skip":  # The rows do not show which records were skipped.
-            self.tenant.client.call("POST", f"{self.path}:reset")
-            self.start_over()
+        # The model cannot tell which records were skipped, or which statement remains. The recovery creates a new view.
+        if name in ("skip", "cancel_rebuild"):
+            self.delete()
 
 
 class Layer(Continuous):
