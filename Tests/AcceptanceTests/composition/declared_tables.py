@@ -17,13 +17,16 @@ class AnyTable(Resource):
 
     def sample(self):
         self.status, self.rows = self.tenant.client.get(f"{self.path}/table"), {}
-        # On a full disk, a table rejects reads if its last step is in the journal but not in the state file.
-        expect = (200, 503) if "disk" in self.graph.conditions else (200,)
         path = first_page = f"/v1/views/{self.name}/rows?page_size=1000"
-        while (page := self.tenant.client.call("GET", path, expect=expect).json).get("items"):
+        while True:
+            page = self.tenant.client.call("GET", path, expect=(200, 503)).json
+            if "items" not in page:
+                # A full disk can keep the last step out of the state file. Reads then fail until a retry succeeds.
+                assert "disk" in self.graph.deployment.features and "could not be loaded" in page["detail"], page
+                return
             self.rows |= {item["key"]: item["value"]["id"] for item in page["items"]}
             if not page["next_page_token"]:
-                break
+                return
             path = f"{first_page}&page_token={page['next_page_token']}"
 
     def compare_other_readers(self, keys):
