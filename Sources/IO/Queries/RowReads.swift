@@ -91,6 +91,8 @@ final class RowReads {
   private var waiting: [(read: Read, deadline: Duration)] = []
   private var timer: ScheduledJob?
   private var snapshots: [Int: Snapshot] = [:]
+  /// A full disk can keep a table's last step out of its state file, which then still has the one before.
+  private var commits: (last: TableCommit?, previous: TableCommit?)
 
   init(services: QueryServices, on executor: any Executor) {
     self.services = services
@@ -114,6 +116,7 @@ final class RowReads {
     from session: any ContinuousSession, _ commit: TableCommit?, in state: QueryStatus.State,
     at position: InputPosition?, stoppedBecause stop: RowsFailure?
   ) {
+    commits = (commit, commit?.step == commits.last?.step ? commits.previous : commits.last)
     let all = waiting
     waiting = []
     for entry in all {
@@ -165,7 +168,9 @@ final class RowReads {
       let timer = executor.schedule(after: Self.snapshotIdleMax) { release(()) }
       snapshots[snapshot] = Snapshot(session: session, timer: timer, commit: commit)
     }
-    session.rows(read.request) { result in
+    session.rows(read.request) { [previous = commits.previous] result in
+      let isBehind = state.isStale && (try? result.get())?.version.step == previous?.step
+      let commit = isBehind ? previous : commit
       switch result {
       case .failure(let error):
         let isInterrupted = error.kind == .unavailable

@@ -21,7 +21,7 @@ class AnyTable(Resource):
         while True:
             page = self.tenant.client.call("GET", path, expect=(200, 503)).json
             if "items" not in page:
-                # A full disk can keep the last step out of the state file. Reads then fail until a retry succeeds.
+                # A server that starts on a full disk may be unable to bring the state file up to date.
                 assert "disk" in self.graph.deployment.features and "could not be loaded" in page["detail"], page
                 return
             self.rows |= {item["key"]: item["value"]["id"] for item in page["items"]}
