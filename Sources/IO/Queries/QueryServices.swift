@@ -27,7 +27,7 @@ package struct QueryServices: Sendable {
   let engine: Engine
   let runner: any ContinuousRunner
   package let clock: any TimeSource
-  let tuning: QueryTuning
+  package let tuning: QueryTuning
   let totals = QueryTotals()
   let owner = QueriesReference()
   /// Writes a warning to the server's log.

@@ -117,7 +117,8 @@ def test_a_subscription_starts_with_the_rows_and_owns_the_view_of_them(server, n
     created = server.request("PUT", path, settings)
     assert created.status == 201, created
     assert [created.json[field] for field in ("stream", "start", "rows_of")] == [f"{name}.rows", "rows", name]
-    assert [server.request("PUT", path, {**settings, "start": start}).status for start in ("rows", "tail")] == [200, 409]
+    for start, status in ("rows", 200), ("tail", 409):
+        assert server.request("PUT", path, {**settings, "start": start}).status == status
     assert [message["record"]["value"] for message in take(server, name, len(values))] == [
         value if isinstance(value, dict) else {"_value": value} for value in values]
     assert server.request("DELETE", path).status == 204

@@ -90,7 +90,12 @@ final class MirrorSweep {
   /// Adds about `remaining` keys of the table to the passes of its shards.
   private func collect(_ rows: Rows, remaining: Int, _ reply: @escaping Reply) {
     tables.readRows(rows.route.stream, rows.after) { [self] result in
-      guard case .success(let page) = result else { return reply(result.map { _ in nil }) }
+      guard case .success(let found) = result else { return reply(result.map { _ in nil }) }
+      guard let page = found else {
+        unread.append(rows)
+        passes.removeAll(where: \.keys.isEmpty)
+        return reply(.success([]))
+      }
       for key in page.rows.compactMap(\.key) {
         let hash = key.withUnsafeReadableBytes { KeyHash.xxh64($0) }
         passes[rows.route.stream.shard(forKeyHash: hash).index].keys.insert(Array(buffer: key))

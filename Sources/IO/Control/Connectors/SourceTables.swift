@@ -20,7 +20,12 @@ extension TableAccess {
       }
       let confined = executor.confine(reply)
       let page = RowsRequest(.page(after: after, rowsMax: 20_000, bytesMax: 2 << 20))
+      let (clock, limit) = (queries.services.clock, queries.services.tuning.readWaitMax)
+      let deadline = clock.monotonic + limit
       queries.rows(of: table, page, fresh: after == nil, on: executor) { result in
+        if case .failure(.unavailable) = result, clock.monotonic >= deadline {
+          return confined(.success(nil))
+        }
         confined(
           result.map { ($0.rows, $0.hasMore) }.mapError {
             .read(.lost("the rows of \(stream.name) cannot be read: \($0.message.dropLast())"))

@@ -42,7 +42,7 @@ final class StateFile {
   private var isReplaying = false
   private var stored = ByteBuffer()
   private let pageBytes: Int
-  private let select, selectRange, insert, deleteKey, deleteRange: OpaquePointer?
+  private let select, selectRange, insert, insertNew, deleteKey, deleteRange: OpaquePointer?
   private let selectVersion, updateVersion, pageCount, freePageCount: OpaquePointer?
 
   /// Opens the file, and replaces it if it is corrupt or has another format.
@@ -101,6 +101,7 @@ final class StateFile {
     select = try connection.prepare(Self.selectKey)
     selectRange = try connection.prepare(Self.selectRange)
     insert = try connection.prepare("REPLACE INTO state VALUES (?1, ?2)")
+    insertNew = try connection.prepare("INSERT OR IGNORE INTO state VALUES (?1, ?2)")
     deleteKey = try connection.prepare("DELETE FROM state WHERE k = ?1")
     deleteRange = try connection.prepare("DELETE FROM state WHERE k >= ?1 AND k < ?2")
     selectVersion = try connection.prepare(Self.selectVersion)
@@ -163,6 +164,18 @@ final class StateFile {
   }
 
   func put(_ key: RawBytes, _ value: RawBytes) throws(SQLError) { try write(.put, key, value) }
+
+  /// Saves the lookup before a `put`. Returns false and changes nothing if the key exists or the entry is large.
+  func putIfNew(_ key: RawBytes, _ value: RawBytes) throws(SQLError) -> Bool {
+    let stored = storedValue(of: StateEntry(key: key, value: value))
+    guard !Self.largeEntryBytes.contains(key.count + stored.count) else { return false }
+    try connection.start(insertNew, key, stored)
+    sqlite3_reset(select)
+    try connection.step(insertNew)
+    guard sqlite3_changes(connection.handle) == 1 else { return false }
+    if !isTemporary { changes.add(.put, key, value) }
+    return true
+  }
 
   func delete(_ key: RawBytes) throws(SQLError) { try write(.delete, key, .empty) }
 

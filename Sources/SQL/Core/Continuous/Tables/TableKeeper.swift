@@ -15,8 +15,10 @@ final class TableKeeper: ContinuousOperator {
   }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
-    // The new row of each key. It is empty if the key has none.
-    var rows: [ByteBuffer: ByteBuffer] = [:]
+    // Each change is a key and then its new row, which is empty if the key has none.
+    var bytes = ByteBuffer()
+    bytes.reserveCapacity(step.batches.reduce(0) { $0 + $1.records.chunk.byteCount })
+    var changes: [(start: Int, rowStart: Int, end: Int)] = []
     try feed.forEachRecord(of: step, output: output) { record throws(SQLError) in
       guard let key = record.key else {
         throw SQLError(.failed, ChangeData.explainMissingKey(in: name))
@@ -24,12 +26,28 @@ final class TableKeeper: ContinuousOperator {
       guard record.isJSON else {
         throw SQLError(.failed, "The record is not JSON, so it cannot be a row of \(name).")
       }
-      rows[ByteBuffer(bytes: key)] =
-        record.isDelete ? ByteBuffer() : ByteBuffer(bytes: record.value)
+      let start = bytes.writerIndex
+      bytes.writeBytes(key)
+      if !record.isDelete { bytes.writeBytes(record.value) }
+      changes.append((start, start + key.count, bytes.writerIndex))
       return true
     }
-    for (key, row) in Array(rows).sortedByKey(\.key) {
-      try store.setRow(row, of: key, output: output)
+    defer { withExtendedLifetime(bytes) {} }
+    let all = bytes.rawBytes
+    // The sort is stable, so the last change of a key stays the last.
+    changes.sort {
+      all.part(from: $0.start, to: $0.rowStart)
+        .precedes(all.part(from: $1.start, to: $1.rowStart))
+    }
+    for (index, change) in changes.enumerated() {
+      let key = all.part(from: change.start, to: change.rowStart)
+      if let next = changes.dropFirst(index + 1).first,
+        key.hasSameBytes(as: all.part(from: next.start, to: next.rowStart))
+      {
+        continue
+      }
+      try store.setPlainRow(
+        all.part(from: change.rowStart, to: change.end), of: key, output: output)
     }
   }
 }

@@ -35,6 +35,7 @@ final class GroupStore {
   /// False for a table, whose stream already has the changes.
   var reportsChanges = true
   private var isHolding = false
+  private var expectsNewGroup = false
 
   private let state: StateFile
   private let bank: StateBank
@@ -116,6 +117,24 @@ final class GroupStore {
         nowMilliseconds: nowMilliseconds, output: output)
     } else if let saved {
       try remove(group.rawBytes, saved: saved, output: output)
+    }
+  }
+
+  /// Like `setRow` for a store of plain rows, but faster for runs of new groups, as in a snapshot.
+  func setPlainRow(_ row: RawBytes, of group: RawBytes, output: StepOutput) throws(SQLError) {
+    if expectsNewGroup, !row.isEmpty {
+      encode(row, .empty, changed: 0, queued: 0)
+      if try state.putIfNew(key(of: group, hasRow: true), value.rawBytes) {
+        return emit(row, of: group, replacing: nil, to: output)
+      }
+    }
+    let saved = try load(group)
+    expectsNewGroup = saved == nil
+    if !row.isEmpty {
+      try save(
+        group, row: row, accumulators: .empty, replacing: saved, nowMilliseconds: 0, output: output)
+    } else if let saved {
+      try remove(group, saved: saved, output: output)
     }
   }
 
