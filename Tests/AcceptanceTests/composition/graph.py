@@ -77,7 +77,7 @@ class Graph:
         if kind is ViewCopy:
             return self.add_view_copy()
         depth_max = 0 if kind in PRODUCERS else DEPTH_MAX - 1 if kind is Query else DEPTH_MAX
-        # A table would take the endless run of a source for a snapshot, and hold back its views.
+        # A table with rows would take the endless run of a source for a snapshot, and hold back its views.
         stream = stream or self.rng.choice([
             stream for stream in self.streams
             if stream.depth <= depth_max and not (kind is Source and stream.may_be_table)])

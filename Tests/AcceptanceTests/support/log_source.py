@@ -48,8 +48,10 @@ def columns(table, **properties):
 
 
 def register(types):
-    """Adds the connector type `source-log` to a directory of types."""
-    (types / "source-log.json").write_text(json.dumps({"command": [sys.executable, "-S", __file__]}))
+    """Adds the connector types `source-log` and `source-unmarked-log` to a directory of types."""
+    command = [sys.executable, "-S", __file__]
+    (types / "source-log.json").write_text(json.dumps({"command": command}))
+    (types / "source-unmarked-log.json").write_text(json.dumps({"command": ["/usr/bin/env", "UNMARKED=1", *command]}))
 
 
 def say(**message):
@@ -77,7 +79,8 @@ def follow(path, position):
 
 def main(command):
     if command == "spec":
-        return say(type="SPEC", spec={"connectionSpecification": {"type": "object"}, "marks_snapshots": True})
+        marks = "UNMARKED" not in os.environ
+        return say(type="SPEC", spec={"connectionSpecification": {"type": "object"}, "marks_snapshots": marks})
     config = json.loads(pathlib.Path(sys.argv[3]).read_text())
     if command == "check":
         return say(type="CONNECTION_STATUS", connectionStatus={"status": "SUCCEEDED"})

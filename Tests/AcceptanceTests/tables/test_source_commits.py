@@ -123,6 +123,16 @@ def test_readers_of_a_partial_first_snapshot_are_warned_even_without_the_source(
     wait_for(server, "/v1/streams/t/table", lambda table: table["complete"] and not table["warnings"])
 
 
+def test_an_endless_source_without_marks_holds_back_neither_views_nor_trims(server, tmp_path):
+    log = Log(tmp_path, "t")
+    server.create("t", {"table": True})
+    create(server, "views", "ids", "SELECT id FROM t")
+    assert server.request("PUT", "/v1/connectors/in", {**log.settings, "type": "source-unmarked-log"}).status == 201
+    log.commit(change("t", {"id": 1}))
+    wait_for_ids(server, "ids", [1])
+    assert server.request("POST", "/v1/streams/t:trim", {"before": "tail"}).status == 200
+
+
 def test_a_commit_that_exceeds_one_step_of_a_view_appears_at_once(server, tmp_path):
     log = capture(server, tmp_path, "t", table=True)
     create(server, "views", "wide", "SELECT id, turn, printf('%.*c', 100000, 'x') AS text FROM t")

@@ -96,7 +96,9 @@ struct SourceStart {
     where route.snapshotEnd != nil && !states.notes.isMarked(route.stream) {
       if !states.notes.isRefreshing(route.stream) {
         // A source that keeps its position elsewhere never sends a state, and does not send all rows either.
-        let isFirstRun = hasNoState && (route.isMirrored || !hasPosition)
+        // An empty table has no rows to remove, and its views must not wait for a run that may never end.
+        let hasRows = route.stream.shards.contains { $0.tail > .zero }
+        let isFirstRun = hasNoState && (route.isMirrored || !hasPosition && hasRows)
         guard route.snapshotEnd == .endOfRun,
           isFirstRun || catalog.fullRefreshStreams.contains(route.name)
         else { continue }
