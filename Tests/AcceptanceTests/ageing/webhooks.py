@@ -38,9 +38,10 @@ class LargeOrders:
         self.accepted: dict[int, dict[str, Any]] = {}
         self.endpoint = deployment.cleanup.enter_context(Endpoint(self._respond))
         self.admin.call("PUT", "/v1/streams/orders.dead", {"retention": {"age": "30d"}})
+        # A leap of the clock allows only one retry, so a few failures in a row could look like five days of them.
         self.admin.call("PUT", self.PATH, {
             "stream": "orders", "where": f"cents >= {LARGE_CENTS}", "dead_letter": {"stream": "orders.dead"},
-            "delivery": {"type": "webhook", "url": self.endpoint.url}})
+            "delivery": {"type": "webhook", "url": self.endpoint.url, "disable_after": None}})
 
     def rotate_secret(self) -> None:
         secret = self.admin.call("POST", f"{self.PATH}/secrets:rotate", {}).json["secret"]
