@@ -65,11 +65,15 @@ def test_an_outage_fails_only_cold_reads_and_consumers_skip_nothing(
 def test_a_stalled_bucket_delays_neither_appends_nor_trims_nor_a_shutdown(
         server: Server, bucket: Bucket, cold: TieredStream) -> None:
     bucket.proxy.hang()
+    stall = bucket.proxy.intercept
+    # The read and the upload can each wait for a listing, so listings stall only after both have begun.
+    bucket.proxy.intercept = lambda call, forward: stall(call, forward) if "shards" in call.name else forward()
     seen = len(bucket.proxy.requests)
     waiting = server.connection()
     waiting.request("GET", f"{cold.path}/records?from=200")
     cold.append(10)
     until(lambda: {"GET", "PUT"} <= {call.method for call in bucket.proxy.requests[seen:] if "shards" in call.name})
+    bucket.proxy.intercept = stall
     cold.append(10)
     cold.trim(150)
     assert cold.read(400) == cold.values[400:]
