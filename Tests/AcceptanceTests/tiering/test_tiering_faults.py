@@ -66,7 +66,7 @@ def test_a_stalled_bucket_delays_neither_appends_nor_trims_nor_a_shutdown(
         server: Server, bucket: Bucket, cold: TieredStream) -> None:
     bucket.proxy.hang()
     stall = bucket.proxy.intercept
-    # The read and the upload can each wait for a listing, so listings stall only after both have begun.
+    # An upload can wait for a check of the store's claim, so such requests stall only after it has begun.
     bucket.proxy.intercept = lambda call, forward: stall(call, forward) if "shards" in call.name else forward()
     seen = len(bucket.proxy.requests)
     waiting = server.connection()
