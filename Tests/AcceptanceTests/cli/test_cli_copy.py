@@ -69,6 +69,17 @@ def test_the_copy_of_a_table_has_the_rows_whose_records_were_trimmed(server, cli
     assert "new stream" in cli.run(*copy, code=1).error
 
 
+def test_the_copy_of_an_incomplete_table_passes_on_its_warning_once(server, cli, name):
+    server.create(name)
+    server.append(name, 1, {"Record-Key": "k"})
+    assert server.request("POST", f"/v1/streams/{name}:trim", {"before": "tail"}).status == 200
+    assert server.request("PATCH", f"/v1/streams/{name}", {"table": True}).status == 200
+    server.append(name, 1, {"Record-Key": "k"})
+    assert "trimmed" in cli.run("streams", "copy", name, f"{name}-b").error
+    assert rows(server, f"{name}-b") == {"k": 1}
+    assert server.get(f"/v1/streams/{name}-b/table").json["warnings"] == []
+
+
 def test_a_copy_that_would_duplicate_or_misplace_records_is_rejected(server, cli, stream):
     server.append_lines(stream, range(3))
     copy = ("streams", "copy", stream, f"{stream}-b")
