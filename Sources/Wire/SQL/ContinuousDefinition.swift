@@ -57,6 +57,21 @@ package struct ContinuousDefinition: Sendable, Equatable {
     case perTable([String: String])
   }
 
+  /// Whether an input has a field, which decides the input that an unqualified name means.
+  package struct InputField: Sendable, Equatable {
+    /// The name that the statement uses for the input.
+    package var table: String
+    package var name: String
+    /// Whether the field is declared or some record has it. Nil if the input has no records.
+    package var isPresent: Bool?
+
+    package init(table: String, name: String, isPresent: Bool? = nil) {
+      self.table = table
+      self.name = name
+      self.isPresent = isPresent
+    }
+  }
+
   package static let defaultLatenessMilliseconds: Int64 = 2000
   package static let defaultIdleMilliseconds: Int64 = 5000
   /// The default with `time`, which outlasts the pauses of a producer that sends once a minute.
@@ -99,6 +114,10 @@ package struct ContinuousDefinition: Sendable, Equatable {
   package var windowFilter: String?
   /// Whether a window stores partial aggregates instead of records, if its statement allows that.
   package var usesPanes = false
+  /// A view with this interval stores its inputs and runs its statement again, instead of maintaining the result.
+  package var refreshMilliseconds: Int64?
+  /// The answers to `ContinuousPlan.fieldQuestions`, as they were when the state was created.
+  package var inputFields: [InputField] = []
   /// Distinguishes the statements that a view has had. Its lowest bit selects the half of the state file.
   package var statementNumber: Int64 = 0
   /// At most one statement, whose state is being built beside this one's. Its inputs follow this one's in the plan.
@@ -162,6 +181,14 @@ package struct ContinuousPlan: Sendable, Equatable {
   /// The result column of a view that shows its only `GROUP BY` term.
   package var keyColumn: String?
   package var warnings: [String] = []
+  /// The statements that maintain a view, in the order in which they run. It is empty if the view's own statement is
+  /// maintained as it stands, which is all that releases without stages can do.
+  package var stages: [String] = []
+  /// Whether the rows of a view can change without a new record.
+  package var readsClock = false
+  /// The fields that validation needs and `ContinuousDefinition.inputFields` lacks. If there are any, only `inputs` is
+  /// valid, and the caller adds the answers and validates again.
+  package var fieldQuestions: [ContinuousDefinition.InputField] = []
   /// The server sets these two from the catalog, for the fields of `ContinuousDefinition` with the same names.
   package var declaredTables: [DeclaredTable] = []
   package var publishesCommits = false

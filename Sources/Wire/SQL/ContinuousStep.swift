@@ -49,7 +49,7 @@ package struct ContinuousStep: Sendable {
   /// The event time before which no more records are expected, or nil if there is none yet. A value below an earlier
   /// step's has no effect. `Int64.max` ends a preview: it completes everything, after the step's records.
   package var watermarkMilliseconds: Int64?
-  /// The wall-clock time, which `keep` uses.
+  /// The wall-clock time, which `keep`, `refresh` and a view's `now()` use.
   package var nowMilliseconds: Int64
   /// The time up to which `keep` may drop groups once the batches are taken in: no earlier record remains unread.
   package var expiryMilliseconds: Int64
@@ -61,6 +61,8 @@ package struct ContinuousStep: Sendable {
   /// Whether the inputs may be in the middle of a source's transaction or snapshot after these batches. A view with
   /// `publishesCommits` then holds its changes back until it has finished a step that is not partial.
   package var isPartial = false
+  /// Whether a view with `refreshMilliseconds` runs its statement without waiting for the end of its interval.
+  package var refreshesNow = false
 
   package init(batches: [Batch], watermarkMilliseconds: Int64? = nil, nowMilliseconds: Int64) {
     self.batches = batches
@@ -133,6 +135,8 @@ package struct StateSize: Sendable, Equatable {
   package var bytes: Int
   /// The rows of a view, or the records that a query holds for windows and joins.
   package var rows: Int
+  /// One for each of `ContinuousPlan.stages`: the result rows and the input rows that the stage stores.
+  package var stageRows: [Int] = []
 
   package init(bytes: Int = 0, rows: Int = 0) {
     self.bytes = bytes
@@ -177,8 +181,10 @@ package struct StepResult: Sendable {
   package var nextCloseMilliseconds: Int64?
   /// A time at or before the start of every open session.
   package var earliestOpenMilliseconds: Int64?
-  /// The wall-clock time at which `keep` next drops a group, for which the caller runs a step.
+  /// The wall-clock time at which `keep`, `refresh` or `now()` next changes a view, for which the caller runs a step.
   package var nextExpiryMilliseconds: Int64?
+  /// Whether the rows of a view with `refreshMilliseconds` lack records that it has taken in.
+  package var awaitsRefresh = false
   /// A description of the window that `skipsFailedWindow` dropped, with its error.
   package var skippedWindow: String?
   /// Set if the step had a `sweep`.

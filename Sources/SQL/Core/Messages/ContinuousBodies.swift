@@ -117,8 +117,20 @@ extension ContinuousDefinition: MessageStruct {
     code(&per)
     code(&windowFilter)
     code(&usesPanes)
+    code(&refreshMilliseconds)
+    code(&inputFields)
     code(&statementNumber)
     code(&replacement)
+  }
+}
+
+extension ContinuousDefinition.InputField: MessageStruct {
+  package static var blank: Self { Self(table: "", name: "") }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&table)
+    code(&name)
+    code(&isPresent)
   }
 }
 
@@ -237,6 +249,9 @@ extension ContinuousPlan: MessageStruct {
     code(&hasTopList)
     code(&keyColumn)
     code(&warnings)
+    code(&stages)
+    code(&readsClock)
+    code(&fieldQuestions)
     code.require(inputs.first?.role == .source)
   }
 }
@@ -258,6 +273,7 @@ extension StateSize: MessageStruct {
   package mutating func codeFields(with code: inout FieldCoder) {
     code(&bytes)
     code(&rows)
+    code(&stageRows)
   }
 }
 
@@ -330,6 +346,7 @@ extension ContinuousStep: MessageField {
     body.put(skipsFailedWindow)
     body.put(sweep)
     body.put(isPartial)
+    body.put(refreshesNow)
     body.put(
       batches.map { batch in
         var header = ByteBuffer()
@@ -348,6 +365,7 @@ extension ContinuousStep: MessageField {
     skipsFailedWindow = try body.take()
     sweep = try body.take(Sweep?.self)
     isPartial = try body.take()
+    refreshesNow = try body.take()
     for var header in try body.take([ByteBuffer].self) {
       let input: Int = try header.take()
       guard let frames = body.readSlice(length: try header.take()) else { throw .malformed }
@@ -417,6 +435,7 @@ extension StepResult: MessageStruct {
     code(&nextCloseMilliseconds)
     code(&earliestOpenMilliseconds)
     code(&nextExpiryMilliseconds)
+    code(&awaitsRefresh)
     code(&skippedWindow)
     code(&sweep)
     code(&size)
