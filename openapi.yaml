@@ -1404,7 +1404,7 @@ paths:
         A preview or live statement treats only the inputs in `tables` as tables, even if they are views.
 
         **Live.** With `live=sse` or `live=ndjson`, the statement runs as a temporary query, or as a temporary view if it
-        aggregates without a window, has `per` or has a table as its source, until the client disconnects.
+        aggregates without a window, has `per` or `refresh`, or has a table as its source, until the client disconnects.
         Each result is a `record` event, or a line, with `key`
         and `value`, as for [the rows of a view](#/paths/~1v1~1views~1{view}~1rows/get). `ready` follows once the existing
         records have been processed, and `warning` reports rejected records. The response cannot be resumed.
@@ -1446,6 +1446,7 @@ paths:
                 lateness: { $ref: "#/components/schemas/QueryLateness" }
                 idle: { $ref: "#/components/schemas/QueryIdle" }
                 keep: { $ref: "#/components/schemas/ViewKeep" }
+                refresh: { $ref: "#/components/schemas/ViewRefresh" }
                 tables: { $ref: "#/components/schemas/QueryTables" }
                 per: { $ref: "#/components/schemas/ViewPer" }
             example: { sql: "SELECT count(*) AS orders FROM orders WHERE total > :least", params: { least: 100 } }
@@ -1771,7 +1772,10 @@ paths:
 
         Exceeding the token's limit `queries` or `streams` returns 429 `quota_full`.
 
-        A statement that cannot be maintained correctly returns 422 `invalid_sql` with advice.
+        A statement that cannot be maintained incrementally returns 422 `invalid_sql` with advice, unless the view has
+        `refresh`. An unqualified name that could belong to several inputs is bound to the input that has the field now.
+        The server may read the inputs for up to 30 seconds to find that out.
+
         This operation is idempotent: if the view exists, the server returns 200 if the settings match,
         or 409 `exists_differently` with the names of the fields that differ.
       parameters:
@@ -1791,6 +1795,8 @@ paths:
                 value: { sql: "SELECT * FROM users GROUP BY _key" }
               top:
                 value: { sql: "SELECT user, total FROM orders ORDER BY total DESC LIMIT 3", tables: [orders], per: [user] }
+              refreshed:
+                value: { sql: "SELECT user, median(total) AS typical FROM orders GROUP BY user", refresh: 10s }
       responses:
         "200": { $ref: "#/components/responses/View" }
         "201":
@@ -1827,9 +1833,11 @@ paths:
       tags: [views]
       summary: Update a view
       description: |
-        Changes `keep` or `dead_letter`, and keeps the rows. The token needs the same scopes as for creating the view.
+        Changes `keep`, `dead_letter` or the interval of `refresh`, and keeps the rows. The token needs the same scopes as
+        for creating the view.
 
-        The other fields require `rebuild=true`. The server then builds a new state while the current one keeps
+        Adding or removing `refresh` and changing the other fields require `rebuild=true`.
+        The server then builds a new state while the current one keeps
         serving readers, and the view shows the new settings in `replacement`. When the new state has caught up,
         readers switch atomically, the differences are appended to the stream of changes, and live readers receive a
         new snapshot. A failure of either statement stops both.
@@ -4840,7 +4848,8 @@ components:
       description: |
         Set to `true` to wait until the view includes every record that was appended before the request. If the view is
         paused or has failed before that point, the server returns 409 `view_stopped`. The request also waits for the
-        queries and views upstream, and has a warning if one of them has stopped.
+        queries and views upstream, and has a warning if one of them has stopped. A view with `refresh` runs its
+        statement at once if it has new records or reads the clock.
       schema: { type: boolean, default: false }
     connector:
       name: connector
@@ -5654,8 +5663,23 @@ components:
         The default is 75s with `time`, and 5s without. Null turns this off.
       anyOf: [{ $ref: "#/components/schemas/Duration" }, { type: "null" }]
     ViewKeep:
-      description: Removes rows that have not changed for this long. By default, rows are kept forever.
+      description: |
+        Removes rows that have not changed for this long. By default, rows are kept forever. A view with `refresh`
+        instead drops the records of plain streams that were appended longer ago.
       anyOf: [{ $ref: "#/components/schemas/Duration" }, { type: "null" }]
+    ViewRefresh:
+      description: |
+        An interval from `1s` to `30d`, with which any `SELECT` statement can be a view. The view stores its inputs, runs
+        the statement again if they have changed or it reads the clock, and publishes only the rows that differ. It does
+        so at most once per interval, except after it has started and for a read with `fresh=true`.
+        By default, the view is maintained incrementally.
+      anyOf: [{ $ref: "#/components/schemas/Duration" }, { type: "null" }]
+    ViewStage:
+      type: object
+      required: [sql, rows]
+      properties:
+        sql: { description: The statement that the server derived. Its text can change between releases., type: string }
+        rows: { description: The number of result rows and input rows that the stage stores., type: integer, format: int64 }
     QuerySettings:
       type: object
       required: [sql, into]
@@ -5685,8 +5709,9 @@ components:
       required: [sql]
       additionalProperties: false
       properties:
-        sql: { description: "One `SELECT` statement that aggregates, reads tables or has `ORDER BY … LIMIT`.", type: string }
+        sql: { description: "One `SELECT` statement. If it cannot be maintained incrementally, it needs `refresh`.", type: string }
         keep: { $ref: "#/components/schemas/ViewKeep" }
+        refresh: { $ref: "#/components/schemas/ViewRefresh" }
         start: { $ref: "#/components/schemas/QueryStart" }
         join: { $ref: "#/components/schemas/QueryJoins" }
         dead_letter: { $ref: "#/components/schemas/DeadLetter" }
@@ -5703,6 +5728,7 @@ components:
         tables: { $ref: "#/components/schemas/QueryTables" }
         per: { $ref: "#/components/schemas/ViewPer" }
         keep: { $ref: "#/components/schemas/ViewKeep" }
+        refresh: { $ref: "#/components/schemas/ViewRefresh" }
         dead_letter: { $ref: "#/components/schemas/DeadLetter" }
     ViewReplacement:
       description: The settings that the view switches to when their state has caught up. Present only during a rebuild.
@@ -5713,6 +5739,7 @@ components:
         tables: { description: The inputs that are read as tables., type: array, items: { type: string } }
         per: { description: The columns that separate top lists., type: array, items: { type: string } }
         keep: { $ref: "#/components/schemas/ViewKeep" }
+        refresh: { $ref: "#/components/schemas/ViewRefresh" }
         start: { $ref: "#/components/schemas/QueryStart" }
         join: { $ref: "#/components/schemas/QueryJoinsResponse" }
         dead_letter: { $ref: "#/components/schemas/DeadLetterResponse" }
@@ -5733,12 +5760,20 @@ components:
         lateness: { $ref: "#/components/schemas/QueryLateness" }
         idle: { $ref: "#/components/schemas/QueryIdle" }
         keep: { $ref: "#/components/schemas/ViewKeep" }
+        refresh: { $ref: "#/components/schemas/ViewRefresh" }
         start: { $ref: "#/components/schemas/QueryStart" }
         join: { $ref: "#/components/schemas/QueryJoinsResponse" }
         dead_letter: { $ref: "#/components/schemas/DeadLetterResponse" }
         tables: { description: The inputs that are read as tables., type: array, items: { type: string } }
         per: { description: The columns that separate top lists., type: array, items: { type: string } }
         replacement: { $ref: "#/components/schemas/ViewReplacement" }
+        incremental: { description: "Whether each record updates the rows, which is false with `refresh`. Absent for a query.", type: boolean }
+        stages:
+          description: |
+            The statements through which a view is maintained, in the order in which they run. Absent if the view's own
+            statement is maintained as it stands, and until the view's state has been opened.
+          type: array
+          items: { $ref: "#/components/schemas/ViewStage" }
         inputs:
           description: The streams and views that the statement reads.
           type: array

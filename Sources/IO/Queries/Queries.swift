@@ -104,19 +104,67 @@ package final class Queries: Sendable {
 
   // MARK: Validating
 
-  /// Checks that the statement can be maintained. The caller must authorize `ContinuousPlan.inputs`.
+  /// The settings have the answers to `ContinuousPlan.fieldQuestions`, which the plan depends on.
+  package typealias Validated = (settings: QuerySettings, plan: ContinuousPlan)
+
+  /// A binding can reveal further names to bind, at most once for each level of subqueries.
+  private static let validationsMax = 32
+
+  /// Checks that the statement can be maintained, which can require reading its inputs. Call it on `executor`.
+  /// - Parameters:
+  ///   - authorize: Called before the inputs are read or returned. It ends the validation by not calling `proceed`.
+  ///   - didRead: Receives the size of each batch that was read.
   package func validate(
     _ settings: QuerySettings, on executor: any Executor,
-    reply: @escaping @Sendable (Result<ContinuousPlan, SQLError>) -> Void
+    authorize: @escaping ([ContinuousPlan.Input], _ proceed: @escaping () -> Void) -> Void = {
+      $1()
+    },
+    didRead: @escaping (_ bytes: Int) -> Void = { _ in },
+    reply: @escaping (Result<Validated, SQLError>) -> Void
   ) {
-    let definition = engine.declaringInputs(of: settings.definition)
-    runner.validate(definition) { [engine] result in
-      executor.execute { reply(result.map { engine.declaringInputs(of: $0, definition) }) }
+    let search = FieldSearch(self, on: executor, didRead: didRead)
+    var settings = settings
+    func attempt(_ number: Int) {
+      guard number <= Self.validationsMax else {
+        let message =
+          "The statement has too many levels of unqualified names. Write each field with the "
+          + "name or alias of its input, as in orders.total."
+        return reply(.failure(SQLError(.invalid, message)))
+      }
+      let definition = engine.declaringInputs(of: settings.definition)
+      let validated = executor.confine(else: reply) { [engine] (plan: ContinuousPlan) in
+        authorize(plan.inputs) {
+          guard !plan.fieldQuestions.isEmpty else {
+            return reply(.success((settings, engine.declaringInputs(of: plan, definition))))
+          }
+          search.answer(plan) { result in
+            switch result {
+            case .failure(let error): reply(.failure(error))
+            case .success(let answers):
+              settings.definition.inputFields += answers
+              attempt(number + 1)
+            }
+          }
+        }
+      }
+      runner.validate(definition) { result in executor.execute { validated(result) } }
     }
+    attempt(1)
   }
 
   /// A view's stream repeats a row whenever it changes, so aggregating or windowing it would count rows many times.
   package func misusedView(in plan: ContinuousPlan) -> CatalogError? {
+    let histories = plan.inputs.filter { $0.table.hasSuffix(HistoryName.suffix) }.map(\.stream)
+    let tables = plan.inputs.filter { $0.isTable && $0.role == .source }.map(\.stream)
+    // The catalog does not record which of the two inputs begins with the view's rows.
+    if let name = tables.first(where: {
+      histories.contains($0) && engine.stream(named: $0)?.view != nil
+    }) {
+      return .invalid(
+        field: "sql",
+        reason: "A view cannot read both the rows of the view \"\(name)\" and "
+          + "\(name)\(HistoryName.suffix). Read one of them through another view.")
+    }
     let sources = plan.inputs.filter { !$0.readsRows && !$0.table.hasSuffix(HistoryName.suffix) }
       .map(\.stream)
     guard let name = sources.first(where: { engine.stream(named: $0)?.view != nil }) else {

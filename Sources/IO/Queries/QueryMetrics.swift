@@ -55,6 +55,11 @@ enum QueryMetrics {
     samples += gauges("lag_records", "Input records that have not been processed.") {
       $0.lag.map(Double.init)
     }
+    samples += gauges(
+      "awaits_refresh", "1 if a view with `refresh` has records that its rows do not include yet."
+    ) {
+      $0.planner.flatMap { $0.refresh.hasInterval ? ($0.refresh.isBehind ? 1 : 0) : nil }
+    }
     samples += gauges("state_bytes", "Size of the state on disk.") { Double($0.size.bytes) }
     samples += gauges("watermark_seconds", "The watermark, in seconds since 1970.") {
       $0.watermark.map { Double($0.milliseconds) / 1000 }

@@ -105,6 +105,8 @@ final class QueryRun {
     return wasPausing && phase != .idle
   }
 
+  func demand(_ wanted: Freshness) { source?.demand(wanted) }
+
   /// Whether the state is loaded.
   var isReady: Bool { phase != .opening && phase != .ended }
   /// Whether a step is in progress.
@@ -329,7 +331,8 @@ final class QueryRun {
       switch event {
       case .step(let step): evaluate(step, after: progress)
       case .failed(.trimmed(let stream, _, _))
-      where query.kind == .view && plan?.inputs[0].isTable == true
+      where query.kind == .view && plan?.hasSourceTable == true
+        && plan?.inputs.contains { $0.stream == stream && $0.readsRows } == true
         && engine.stream(named: stream)?.rows != nil:
         fail(.missedChanges(of: stream, allowsSkip: engine.stream(named: stream)?.table == nil))
       case .failed(let failure): fail(QueryFailure(failure))
@@ -343,7 +346,8 @@ final class QueryRun {
 
   func reportIfCaughtUp() {
     guard let caughtUp, hasStepped, let time = source?.planner.completeUntil,
-      source?.isAtCommit == true
+      source?.isAtCommit == true, let refresh = source?.planner.refresh,
+      refresh.hasRefreshed || !refresh.hasInterval
     else { return }
     if phase == .idle || time > services.clock.now.milliseconds - 1000 { caughtUp() }
   }

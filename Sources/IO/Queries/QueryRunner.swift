@@ -226,9 +226,13 @@ package final class QueryRunner {
       records: max(counts.recordsIn - (run?.lastLookupRecords ?? 0), counts.rejected),
       rejected: counts.rejected, at: services.clock.now)
     guard let record = result.rejected.last else { return }
+    let origin =
+      run?.plan?.isIntermediate(record) == true
+      ? "an intermediate result"
+      : "offset \(record.offset) in shard \(record.shard) of "
+        + query.spec.inputs[record.input].stream.name
     lastRejection =
-      "The last rejected record (\(record.reason.name)) was offset \(record.offset) in shard "
-      + "\(record.shard) of \(query.spec.inputs[record.input].stream.name): \(record.message)"
+      "The last rejected record (\(record.reason.name)) was \(origin): \(record.message)"
   }
 
   private func changed() {
@@ -270,7 +274,7 @@ package final class QueryRunner {
         at: services.clock.now)
     }
     (status.position, status.counts, status.size) = (progress.input, progress.counts, size)
-    status.inputs = plan?.inputs ?? []
+    (status.inputs, status.stages) = (plan?.inputs ?? [], plan?.stages ?? [])
     status.notes = warnings + [lastSkip, lastRejection].compactMap { $0 }
     query.stateSize.bytes = plan?.isStateless == true ? 0 : size.bytes
   }
@@ -312,10 +316,16 @@ package final class QueryRunner {
       // The first step switches to the rows of a new statement.
       guard isCurrent || query.statementNumber == 0 || state.isStale else { return }
       if progress.isPublishing, stop == nil { return reads.servePinned(from: session, in: state) }
-      let position = isCurrent && run?.planner?.isUnpublished != true ? progress.input : nil
-      reads.serve(from: session, commit(progress), in: state, at: position, stoppedBecause: stop)
+      let planner = run?.planner
+      // Only a step tells whether the stored rows await a refresh or are outdated by the clock.
+      let isTimeless = query.spec.settings["refresh"] == nil && run?.plan?.readsClock != true
+      reads.serve(from: session, commit(progress), in: state, stoppedBecause: stop) { wanted in
+        isCurrent && planner?.isUnpublished != true && progress.input.hasReached(wanted.tails)
+          && planner?.refresh.isCurrent(at: wanted.timeMilliseconds) ?? isTimeless
+      }
+      if let wanted = reads.oldestDemand { run?.demand(wanted) }
     } else if let session = standby?.session, case .loaded(let progress, _) = standby?.phase {
-      reads.serve(from: session, commit(progress), in: state, at: nil, stoppedBecause: stop)
+      reads.serve(from: session, commit(progress), in: state, stoppedBecause: stop) { _ in false }
     } else if run == nil, let reason = standby?.failure,
       failure != nil || setback?.isShortage == true
     {

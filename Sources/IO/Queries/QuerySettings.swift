@@ -19,13 +19,16 @@ package struct QuerySettings: Sendable, Equatable {
   package private(set) var deadLetter: String?
   /// Whether the statement has a top list, which only its plan shows.
   var hasTopList = false
+  /// Whether the statement is split into stages, which only its plan shows.
+  var hasStages = false
   private var hasDefaultIdle = true
 
   /// Ten years, which keeps every sum of times and durations far from overflow.
   private static let durationMax = Duration.seconds(3650 * 86_400)
+  private static let refreshRange = Duration.seconds(1)...Duration.seconds(30 * 86_400)
   private static let joinsMax = 16
   private static let sharedFields = ["sql", "start", "join", "tables", "dead_letter"]
-  private static let viewFields = ["keep", "per"]
+  private static let viewFields = ["keep", "per", "refresh"]
   private static let queryFields = ["into", "key", "window", "time", "lateness", "idle"]
 
   /// - Parameter kind: Nil for a preview or live statement, which may have the fields of both kinds.
@@ -48,6 +51,8 @@ package struct QuerySettings: Sendable, Equatable {
     definition.time = try Self.time(in: fields)
     definition.key = try fields.text("key")
     definition.keepMilliseconds = try fields.milliseconds("keep", atLeast: 1)
+    definition.refreshMilliseconds = try fields.milliseconds("refresh", in: Self.refreshRange)
+    if definition.refreshMilliseconds != nil { definition.kind = .view }
     if let lateness = try fields.milliseconds("lateness") {
       definition.latenessMilliseconds = lateness
     }
@@ -199,6 +204,7 @@ package struct QuerySettings: Sendable, Equatable {
       members.append(("idle", definition.idleMilliseconds.map(text) ?? .null))
     }
     if let keep = definition.keepMilliseconds { members.append(("keep", text(keep))) }
+    if let refresh = definition.refreshMilliseconds { members.append(("refresh", text(refresh))) }
     members.append(("start", .string(start.description)))
     if let deadLetter { members.append(("dead_letter", ["stream": .string(deadLetter)])) }
     return .object(JSONObject(members))
@@ -292,8 +298,11 @@ package struct QuerySettings: Sendable, Equatable {
     }
 
     func milliseconds(_ name: String, atLeast least: Int64 = 0) throws(Fault) -> Int64? {
+      try milliseconds(name, in: Duration.milliseconds(least)...QuerySettings.durationMax)
+    }
+
+    func milliseconds(_ name: String, in range: ClosedRange<Duration>) throws(Fault) -> Int64? {
       guard let value = self[name] else { return nil }
-      let range = Duration.milliseconds(least)...QuerySettings.durationMax
       guard let duration = value.asString.flatMap(DurationText.parse), range.contains(duration)
       else {
         throw invalid(

@@ -58,6 +58,8 @@ package struct QueryStatus: Sendable {
   var notes: [String] = []
   /// The inputs of the plan, which are empty until the state has been opened.
   var inputs: [ContinuousPlan.Input] = []
+  /// See `ContinuousPlan.stages`. It is empty until the state has been opened.
+  package var stages: [String] = []
   package var changedColumns: [ChangedColumn] = []
 
   package init() {}
@@ -74,6 +76,13 @@ package struct QueryStatus: Sendable {
 
   package var warnings: [String] {
     changedColumns.map(\.message) + notes + fields.warnings.filter { !notes.contains($0) }
+  }
+}
+
+extension ContinuousPlan {
+  /// Whether `record` is a result of an earlier stage, which has no offset in an input.
+  package func isIntermediate(_ record: RejectedRecord) -> Bool {
+    !stages.isEmpty && record.stored != nil && record.input == 0
   }
 }
 

@@ -88,7 +88,7 @@ final class RowReads {
   private let services: QueryServices
   private let executor: any Executor
   /// In order of deadline.
-  private var waiting: [(read: Read, deadline: Duration)] = []
+  private var waiting: [(read: Read, deadline: Duration, arrivalMilliseconds: Int64)] = []
   private var timer: ScheduledJob?
   private var snapshots: [Int: Snapshot] = [:]
   /// A full disk can keep a table's last step out of its state file, which then still has the one before.
@@ -104,23 +104,32 @@ final class RowReads {
       return read.reply(
         .failure(.unavailable("\(Self.waitingMax) reads are already waiting for the view.")))
     }
-    waiting.append((read, services.clock.monotonic + services.tuning.readWaitMax))
+    let clock = services.clock
+    waiting.append((read, clock.monotonic + services.tuning.readWaitMax, clock.now.milliseconds))
     if timer == nil { expire() }
   }
 
-  /// Runs the reads whose tails `position` has reached. Without a position, only those without tails run.
+  /// What the oldest fresh read is waiting for.
+  var oldestDemand: Freshness? {
+    waiting.first { !$0.read.tails.isEmpty }.map {
+      Freshness(tails: $0.read.tails, timeMilliseconds: $0.arrivalMilliseconds)
+    }
+  }
+
+  /// Runs the reads that have no tails, and those for which `isFresh` returns true.
   /// - Parameters:
   ///   - commit: The session's last commit, if it belongs to a table.
-  ///   - stop: Set if the position will not advance, which fails the other reads.
+  ///   - stop: Set if the view will not advance, which fails the other reads.
   func serve(
     from session: any ContinuousSession, _ commit: TableCommit?, in state: QueryStatus.State,
-    at position: InputPosition?, stoppedBecause stop: RowsFailure?
+    stoppedBecause stop: RowsFailure?, isFresh: (Freshness) -> Bool
   ) {
     commits = (commit, commit?.step == commits.last?.step ? commits.previous : commits.last)
     let all = waiting
     waiting = []
     for entry in all {
-      if entry.read.tails.isEmpty || position?.hasReached(entry.read.tails) == true {
+      let wanted = Freshness(tails: entry.read.tails, timeMilliseconds: entry.arrivalMilliseconds)
+      if wanted.tails.isEmpty || isFresh(wanted) {
         run(entry.read, in: session, commit, state)
       } else if let stop {
         entry.read.reply(.failure(stop))

@@ -80,6 +80,10 @@ extension QuerySettings {
       ContinuousDefinition.KeepTimes.init)
     definition.statementNumber = storage?["statement"]?.asInteger ?? 0
     hasTopList = storage?["top_list"] == true
+    hasStages = storage?["stages"] == true
+    definition.inputFields = (storage?["fields"]?.asArray ?? []).map {
+      .init(table: $0[0]?.asString ?? "", name: $0[1]?.asString ?? "", isPresent: $0[2]?.asBool)
+    }
     definition.publishesCommits = storage?["commits"] == true
     definition.declaredTables = (storage?["columns"]?.asObject ?? [:]).map { table, columns in
       let declared = (columns.asObject ?? [:]).map {
@@ -99,6 +103,13 @@ extension QuerySettings {
       storage["statement"] = .integer(definition.statementNumber)
     }
     if hasTopList { storage["top_list"] = true }
+    if hasStages { storage["stages"] = true }
+    if !definition.inputFields.isEmpty {
+      storage["fields"] = .array(
+        definition.inputFields.map {
+          [.string($0.table), .string($0.name), $0.isPresent.map(JSONValue.bool) ?? .null]
+        })
+    }
     if definition.publishesCommits { storage["commits"] = true }
     if !definition.declaredTables.isEmpty {
       storage["columns"] = .object(
@@ -117,6 +128,7 @@ extension QuerySettings {
     var settings = self
     settings.definition.tables = plan.inputs.filter(\.isTable).map(\.table).ordered()
     (settings.definition.usesPanes, settings.hasTopList) = (plan.usesPanes, plan.hasTopList)
+    settings.hasStages = !plan.stages.isEmpty
     settings.definition.publishesCommits = plan.publishesCommits
     if plan.publishesCommits { settings.definition.keepTimes = nil }
     settings.definition.declaredTables = plan.declaredTables
@@ -130,12 +142,34 @@ extension QuerySettings {
     (settings.definition.usesPanes, settings.hasTopList) = (old.usesPanes, earlier.hasTopList)
     settings.definition.publishesCommits = old.publishesCommits
     settings.definition.declaredTables = old.declaredTables
+    (settings.definition.inputFields, settings.hasStages) = (old.inputFields, earlier.hasStages)
     (settings.definition.statementNumber, settings.definition.keepTimes) = (
       old.statementNumber, old.keepTimes
     )
-    if old.keepTimes == nil, hadKeep != (definition.keepMilliseconds != nil) {
+    if old.keepTimes == nil, old.refreshMilliseconds == nil,
+      hadKeep != (definition.keepMilliseconds != nil)
+    {
       settings.definition.keepTimes = hadKeep ? .inline : .separate
     }
+    return settings
+  }
+
+  /// Returns these settings with the names bound as in `existing`, if that has the same statement. A repeated request
+  /// then reads no input, and succeeds even if an input has gained a field.
+  package func bindingNames(asIn existing: ContinuousQuery?) -> QuerySettings {
+    let stored = existing.flatMap(StoredSettings.init(of:))
+    guard let newest = stored.map({ $0.replacement?.settings ?? $0.current }),
+      newest.definition.sql == definition.sql
+    else { return self }
+    var settings = self
+    settings.definition.inputFields = newest.definition.inputFields
+    return settings
+  }
+
+  /// Returns these settings for a new state, which can learn the fields of inputs that had no records before.
+  package var forgettingEmptyInputs: QuerySettings {
+    var settings = self
+    settings.definition.inputFields.removeAll { $0.isPresent == nil }
     return settings
   }
 
@@ -171,6 +205,12 @@ extension ContinuousQuery {
   }
 
   package var statementNumber: Int64 { spec.settings["storage"]?["statement"]?.asInteger ?? 0 }
+
+  /// Whether the current statement has stages or `refresh`. Such a view can read any mixture of tables and streams,
+  /// and can depend on the clock.
+  package var hasStagesOrRefresh: Bool {
+    spec.settings["refresh"] != nil || spec.settings["storage"]?["stages"] == true
+  }
 
   /// The stream of each current input, or nil for a lookup table, whose changes produce no results.
   package var drivingInputs: [ConnectorSpec.Use?] {

@@ -21,7 +21,13 @@ package struct StoredQuery: DirectoryDocument {
   package var features: Set<Feature> {
     var features: Set<Feature> =
       spec.settings["storage"] == nil ? [.queries] : [.queries, .queryState]
-    let storages = [spec.settings, spec.settings["replacement"]].compactMap { $0?["storage"] }
+    let statements = [spec.settings, spec.settings["replacement"]].compactMap { $0 }
+    let storages = statements.compactMap { $0["storage"] }
+    if statements.contains(where: { $0["refresh"] != nil })
+      || storages.contains(where: { $0["stages"] != nil || $0["fields"] != nil })
+    {
+      features.insert(.stagedViews)
+    }
     if spec.inputs.contains(where: \.isTable)
       || storages.contains(where: { $0["commits"] != nil || $0["columns"] != nil })
     {

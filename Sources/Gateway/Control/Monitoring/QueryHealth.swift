@@ -258,7 +258,9 @@ private struct QueryProblemBuilder {
       isLoss
         ? status.counts.rejected > query.spec.dismissedRejections : now - last < Self.reportingTime,
       // One rejected record is a row that stays missing or outdated.
-      query.kind == .table || query.spec.inputs[0].isTable
+      query.kind == .table
+        || zip(query.currentInputs, query.drivingInputs).contains(where: { $0.isTable && $1 != nil }
+        )
         || recent.rejected >= max(Self.rejectedRecordsMin, recent.records * Self.rejectedShareMin)
     else { return nil }
     let percent = Int((100 * recent.rejected / max(recent.records, 1)).rounded())

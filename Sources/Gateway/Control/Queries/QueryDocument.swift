@@ -17,6 +17,9 @@ enum QueryDocument {
     var seen: Set<String> = []
     let inputs = query.spec.inputs.map(\.stream.name).filter { seen.insert($0).inserted }
     document["inputs"] = .array(inputs.map(JSONValue.string))
+    if query.kind == .view {
+      document["incremental"] = .bool(query.spec.settings["refresh"] == nil)
+    }
     document["desired_state"] = query.spec.isPaused ? "paused" : "running"
     var status = status
     let redacted = status[redactedError]
@@ -50,6 +53,12 @@ enum QueryDocument {
         ?? .null,
       "warnings": .array(status.warnings.map(JSONValue.string)),
     ]
+    if !status.stages.isEmpty {
+      fields["stages"] = .array(
+        status.stages.enumerated().map { index, sql in
+          ["sql": .string(sql), "rows": .int(status.size.stageRows.dropFirst(index).first ?? 0)]
+        })
+    }
     if let error = status.lastError { fields[redactedError] = .string(error.redactedMessage) }
     if let node { fields["node"] = .string(node) }
     return fields
@@ -93,7 +102,7 @@ extension QuerySettings {
         + "create a query under /v1/queries."
     case (.unknown, "/into"), (.unknown, "/key"):
       "A view writes to its own stream. To write to another one, create a query under /v1/queries."
-    case (.unknown, "/keep"), (.unknown, "/per"), (.missing, "/into"):
+    case (.unknown, "/keep"), (.unknown, "/per"), (.unknown, "/refresh"), (.missing, "/into"):
       "A query appends its results to a stream. To keep rows, create a view under /v1/views."
     default: nil
     }

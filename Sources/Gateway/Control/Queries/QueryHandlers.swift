@@ -15,12 +15,15 @@ struct QueryHandlers {
     let (name, createOnly, queries) = (
       try request.name(), try request.createsOnly(), try request.queries()
     )
-    let settings = try await request.document(bytesMax: StatementRequest.bodyBytesMax) {
+    let sent = try await request.document(bytesMax: StatementRequest.bodyBytesMax) {
       body throws(Problem) in try QuerySettings(parsing: body ?? [:], kind: kind)
     }
-    let outputs = [kind == .view ? name : settings.into, settings.deadLetter].compactMap { $0 }
+    let outputs = [kind == .view ? name : sent.into, sent.deadLetter].compactMap { $0 }
     for output in outputs { try request.require(.appendToStreams, on: output) }
-    let plan = try await request.call { request.plan(settings, with: queries, then: $0) }
+    let (settings, plan) = try await request.call {
+      request.plan(
+        sent.bindingNames(asIn: request.engine.query(kind, named: name)), with: queries, then: $0)
+    }
     let isNew = request.engine.query(kind, named: name) == nil
     let holds = try request.holdQuery(isNew: isNew, streams: isNew ? outputs : [])
     defer { withExtendedLifetime(holds) {} }
@@ -30,7 +33,7 @@ struct QueryHandlers {
         on: request.executor, reply: $0)
     }
     switch outcome {
-    case .created(let query): try await show(query, isCreated: true, request)
+    case .created(let query): try await show(query, isCreated: true, stages: plan.stages, request)
     case .exists(let query): try await show(query, request)
     }
   }
@@ -78,21 +81,22 @@ struct QueryHandlers {
       throw JSONFields.badValue("", "The stored settings need a newer version.")
     }
     if !rebuilds { settings = try patch.adjust(settings) }
-    let next =
+    let newest =
       rebuilds
       ? try patch.replacement(of: settings, at: query.revision)
       : settings.replacement?.settings ?? settings.current
-    let deadLetters = next.deadLetter.map { [$0] } ?? []
+    let deadLetters = newest.deadLetter.map { [$0] } ?? []
     for stream in deadLetters { try request.require(.appendToStreams, on: stream) }
-    let plan = try await request.call { request.plan(next, with: queries, then: $0) }
+    let (next, plan) = try await request.call { request.plan(newest, with: queries, then: $0) }
     // A repeated request must not start the build again.
     if next.adopting(plan).document == settings.replacement?.settings.document { rebuilds = false }
     if rebuilds, !force {
-      let former = await request.wait { [settings] in
+      let former: Result<Queries.Validated, SQLError> = await request.wait { [settings] in
         queries.validate(settings.current, on: request.executor, reply: $0)
       }
       try QueryPatch.checkUnused(
-        Set((try? former.get())?.columns ?? []).subtracting(plan.columns), of: query, request.engine
+        Set((try? former.get())?.plan.columns ?? []).subtracting(plan.columns), of: query,
+        request.engine
       )
     }
     if rebuilds {
@@ -180,14 +184,16 @@ struct QueryHandlers {
     try await show(changed, request)
   }
 
+  /// - Parameter stages: Those of a new view, whose status has none until its state is open.
   nonisolated(nonsending) private func show(
-    _ query: ContinuousQuery, isCreated: Bool = false, _ request: Request
+    _ query: ContinuousQuery, isCreated: Bool = false, stages: [String] = [], _ request: Request
   ) async throws(Problem) {
     let queries = try request.queries()
-    let status = await request.wait { queries.status(of: query, on: request.executor, reply: $0) }
+    let local = await request.wait { queries.status(of: query, on: request.executor, reply: $0) }
     // Without a status, the query is new and belongs to another node, or is moving.
-    let fields = QueryDocument.fields(
-      of: status ?? QueryStatus(), node: request.ownerName(of: query))
+    var status = local ?? QueryStatus()
+    if status.stages.isEmpty { status.stages = stages }
+    let fields = QueryDocument.fields(of: status, node: request.ownerName(of: query))
     request.show(
       QueryDocument.value(query, status: fields, for: request), of: resource, query.name,
       query.version, isCreated: isCreated)

@@ -4,7 +4,7 @@ import Wire
 
 struct QueryPatch {
   /// The fields that can change while the state is kept.
-  private static let adjustable = ["lateness", "idle", "keep", "dead_letter"]
+  private static let adjustable = ["lateness", "idle", "keep", "refresh", "dead_letter"]
 
   private let body: JSONObject
   private let kind: ContinuousQuery.Kind
@@ -28,6 +28,14 @@ struct QueryPatch {
         kind == .view
           ? "A change of this field needs a new state. Add ?rebuild=true to build it."
           : "Only lateness, idle and dead_letter can be changed. Create another query.")
+    }
+    guard
+      (changed.definition.refreshMilliseconds == nil)
+        == (newest.definition.refreshMilliseconds == nil)
+    else {
+      throw JSONFields.badValue(
+        "/refresh",
+        "Adding or removing this field needs a new state. Add ?rebuild=true to build it.")
     }
     var result = stored
     result.replacement?.settings = changed.continuing(newest)

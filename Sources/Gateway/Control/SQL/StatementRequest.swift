@@ -177,7 +177,7 @@ struct StatementRequest {
   private typealias Fields = (sql: String, parameters: [UInt8]?, options: JSONObject)
   private static let optionNames = [
     "join", "window", "time", "lateness", "idle", "key", "keep", "start", "into", "dead_letter",
-    "tables", "per",
+    "tables", "per", "refresh",
   ]
 
   /// Reads `{"sql":…,"params":…,…}`. The parameters stay JSON text, so that their numbers stay exact.

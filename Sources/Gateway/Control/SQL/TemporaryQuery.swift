@@ -39,7 +39,7 @@ final class TemporaryQuery {
   private static let freeStateBytes = 1 << 20
 
   private let request: Request
-  private let settings: QuerySettings
+  private var settings: QuerySettings
   private let queries: Queries
   private let isPreview: Bool
   /// Set while the query runs.
@@ -97,7 +97,9 @@ final class TemporaryQuery {
     authorization?.onEnd = { [weak self] in self?.fail($0) }
     request.plan(settings, with: queries) { [self] result in
       switch result {
-      case .success(let plan): open(plan)
+      case .success(let validated):
+        settings = validated.settings
+        open(validated.plan)
       case .failure(let problem): fail(problem)
       }
     }
@@ -235,10 +237,11 @@ final class TemporaryQuery {
     fields.merge(result.fields)
     for record in result.rejected {
       let stream = plan?.inputs[record.input].stream ?? ""
+      let origin =
+        plan?.isIntermediate(record) == true
+        ? "an intermediate result" : "offset \(record.offset) of shard \(record.shard) of \(stream)"
       let first =
-        rejections[record.reason]?.first
-        ?? "offset \(record.offset) of shard \(record.shard) of \(stream): "
-        + HealthProblem.sentence(record.message)
+        rejections[record.reason]?.first ?? "\(origin): \(HealthProblem.sentence(record.message))"
       rejections[record.reason] = ((rejections[record.reason]?.count ?? 0) + 1, first)
     }
   }

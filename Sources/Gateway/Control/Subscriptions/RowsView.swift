@@ -26,7 +26,7 @@ enum RowsView {
       throw JSONFields.badValue(
         "/start", "only a table or view has rows. Use earliest, or declare \(table) as a table.")
     }
-    let plan = try await request.call { request.plan(settings, with: queries, then: $0) }
+    let plan = try await request.call { request.plan(settings, with: queries, then: $0) }.plan
     let holds = try request.holdQuery(isNew: engine.stream(named: name) == nil, streams: [name])
     defer { withExtendedLifetime(holds) {} }
     let result = await request.wait {

@@ -55,19 +55,21 @@ extension TableAccess {
 }
 
 extension Queries {
-  /// Lets the views that were created before a table's first snapshot learn which of its columns are decimal.
+  /// Lets the views that were created before a table's first snapshot learn which columns it has, and which of them
+  /// are decimal.
   fileprivate func resetEmptyViews(
     of table: Stream, on executor: any Executor, then: @escaping @Sendable () -> Void
   ) {
+    let hasDecimals = table.spec.columns?.declared.contains { $0.scale != nil } == true
     let views = engine.queries(using: table).filter { view in
-      view.kind == .view
+      let fields = StoredSettings(of: view)?.current.definition.inputFields ?? []
+      return view.kind == .view && (hasDecimals || fields.contains { $0.isPresent == nil })
         && view.spec.inputs.allSatisfy { input in
-          input.isTable
+          (input.isTable || view.hasStagesOrRefresh)
             && engine.stream(of: input.stream)?.shards.allSatisfy { $0.tail == .zero } == true
         }
     }
-    guard !views.isEmpty, table.spec.columns?.declared.contains(where: { $0.scale != nil }) == true
-    else { return then() }
+    guard !views.isEmpty else { return then() }
     // A view that this misses has the problem `query_column_changed`.
     let all = JoinAll<Void>(views.count) { _ in then() }
     for (index, view) in views.enumerated() {

@@ -78,15 +78,19 @@ extension Queries {
         reply(.failure(.failed("the settings cannot be read", applied: .no)))
       }
     }
-    validate(settings, on: executor) { [self] result in
-      switch result {
-      case .failure(let error): reply(.failure(.failed(error.message, applied: .no)))
-      case .success(let plan):
-        if let error = misusedView(in: plan) { return reply(.failure(error)) }
-        engine.reset(
-          query, to: draft(settings, plan, client), ifRevision: ifRevision, on: executor,
-          reply: reply)
-      }
+    executor.run { [self] in
+      validate(
+        settings.forgettingEmptyInputs, on: executor,
+        reply: { [self] result in
+          switch result {
+          case .failure(let error): reply(.failure(.failed(error.message, applied: .no)))
+          case .success((let settings, let plan)):
+            if let error = misusedView(in: plan) { return reply(.failure(error)) }
+            engine.reset(
+              query, to: draft(settings, plan, client), ifRevision: ifRevision, on: executor,
+              reply: reply)
+          }
+        })
     }
   }
 

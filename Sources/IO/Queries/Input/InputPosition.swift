@@ -48,6 +48,16 @@ package struct InputPosition: Equatable, Sendable {
     lag(behind: tails) == 0 && zip(tables, tails).allSatisfy { $0.seed == nil || $1.isEmpty }
   }
 
+  /// Returns the position once all of `batches` have been taken in.
+  func after(_ batches: [ContinuousStep.Batch]) -> InputPosition {
+    var reached = self
+    for batch in batches {
+      reached[InputShard(input: batch.input, shard: batch.records.shard)] =
+        batch.records.range.upperBound
+    }
+    return reached
+  }
+
   /// The number of records between this position and `tails`.
   func lag(behind tails: [[Offset]]) -> Int {
     zip(tables, tails).reduce(0) { lag, table in

@@ -9,7 +9,7 @@ import Wire
 struct StepPlanner {
   typealias Now = WatermarkTracker.Now
 
-  /// `keep` drops groups at most this often when no records arrive.
+  /// `keep` and `now()` change rows at most this often when no records arrive and no fresh read waits.
   private static let expiryIntervalMilliseconds: Int64 = 250
 
   private(set) var position: InputPosition
@@ -27,7 +27,7 @@ struct StepPlanner {
   private var hasMore = true
   private(set) var nextClose: Int64?
   private var earliestOpen: Int64?
-  /// When the first group expires, and when the next step for expired groups may run.
+  /// When `keep`, `refresh` or `now()` first changes a row, and when the next step for that may run.
   private(set) var firstExpiry: Int64?
   private var nextExpiry: Int64?
   /// Whether the results of the records that were taken in are incomplete, as after a change of statement.
@@ -36,6 +36,7 @@ struct StepPlanner {
   let publishesCommits: Bool
   /// Whether the state may hold changes that readers do not see yet.
   private(set) var isUnpublished: Bool
+  private(set) var refresh: RefreshTracker
   private var rotation = 0
   /// The highest watermark, or time of expiry, that upstream queries allow.
   var watermarkLimit = Int64.max
@@ -59,6 +60,7 @@ struct StepPlanner {
     publishesCommits =
       !isBounded && ([definition] + definition.replacement).contains(where: \.publishesCommits)
     isUnpublished = publishesCommits
+    refresh = RefreshTracker(definition, plan)
     driving = all.filter { plan.inputs[$0.input].role != .latest }
     numbers = Dictionary(uniqueKeysWithValues: zip(driving, driving.indices))
     latest = all.filter { plan.inputs[$0.input].role == .latest }
@@ -167,13 +169,34 @@ struct StepPlanner {
     let closes = watermark != applied && nextClose.map { $0 <= watermark ?? .min } == true
     let expires =
       nextExpiry.map { $0 <= now.wall.milliseconds } == true
-      && firstExpiry ?? .min <= watermarkLimit
-    guard !batches.isEmpty || isForced || hasMore || closes || expires else { return nil }
+      && (firstExpiry ?? .min <= watermarkLimit || refresh.hasTimer)
+    let demand = refresh.demand.flatMap { position.after(batches).hasReached($0.tails) ? $0 : nil }
+    let refreshes = demand != nil && !isUnpublished && !refresh.isStalled
+    guard !batches.isEmpty || isForced || hasMore || closes || expires || refreshes else {
+      return nil
+    }
+    // The clock may have been set back since the demand.
     var step = ContinuousStep(
-      batches: batches, watermarkMilliseconds: watermark, nowMilliseconds: now.wall.milliseconds)
+      batches: batches, watermarkMilliseconds: watermark,
+      nowMilliseconds: max(now.wall.milliseconds, demand?.timeMilliseconds ?? .min))
+    step.refreshesNow = demand != nil
     if !position.hasReached(tails) { step.expiryMilliseconds = completeUntil }
     step.expiryMilliseconds = min(step.expiryMilliseconds, watermarkLimit)
     return step
+  }
+
+  /// Has the first step that reaches `wanted.tails` bring the rows up to date.
+  /// - Returns: Whether that may have made a step due.
+  mutating func demand(_ wanted: Freshness) -> Bool {
+    guard refresh.hasTimer,
+      !position.hasReached(wanted.tails) || !refresh.isCurrent(at: wanted.timeMilliseconds)
+    else { return false }
+    return refresh.add(wanted)
+  }
+
+  /// Keeps a view with `refresh` from showing a part of its backlog for a whole interval.
+  mutating func refreshAfterBacklog(upTo tails: [[Offset]]) {
+    if refresh.hasInterval { _ = refresh.add(Freshness(tails: tails)) }
   }
 
   /// How long until a step may be due without new records, or nil if none will be.
@@ -214,6 +237,7 @@ struct StepPlanner {
     (earliestOpen, firstExpiry) = (result.earliestOpenMilliseconds, result.nextExpiryMilliseconds)
     isUnpublished = publishesCommits && (step.isPartial || hasMore)
     hasPendingOutput = isUnpublished || hasMore && records == 0 && !usesEventTime
+    refresh.advance(step, result, to: position, hasPendingOutput: hasPendingOutput)
     nextExpiry = result.nextExpiryMilliseconds.map {
       max($0, step.nowMilliseconds + Self.expiryIntervalMilliseconds)
     }

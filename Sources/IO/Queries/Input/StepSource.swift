@@ -178,10 +178,18 @@ package final class StepSource {
     guard !isStopped else { return }
     let awake = executor.confine { [weak self] (_: Void) in self?.awake() }
     if position.lag(behind: tails) > 0 { hasChanged = true }
-    var delay = hasChanged || gate?.isWaiting == true ? nil : planner.delay(tails, now: now)
+    let waitsForGate = gate?.isWaiting == true && !planner.refresh.hasTimer
+    var delay = hasChanged || waitsForGate ? nil : planner.delay(tails, now: now)
     if planner.isUnpublished { delay = Self.cutInterval }
     waiter = (wake, delay.map { executor.schedule(after: $0) { awake(()) } })
     if hasChanged { executor.execute { awake(()) } }
+  }
+
+  /// Has a view with `refresh` or `now()` bring its rows up to date without waiting for its timer.
+  func demand(_ wanted: Freshness) {
+    guard isStarted, planner.demand(wanted) else { return }
+    let awake = executor.confine { [weak self] (_: Void) in self?.awake() }
+    executor.execute { awake(()) }
   }
 
   /// Stops following the inputs. Pending calls get no reply.
@@ -241,6 +249,7 @@ package final class StepSource {
       feed.changed = { [weak self] in self?.awake() }
       allShards.forEach(feed.follow)
     }
+    planner.refreshAfterBacklog(upTo: tails)
     plan()
   }
 
@@ -300,12 +309,8 @@ package final class StepSource {
   /// Whether the current statement's inputs may be within a commit after `batches`.
   private func isPartial(after batches: [ContinuousStep.Batch]) -> Bool {
     guard let cut else { return false }
-    var reached = position
-    for batch in batches {
-      reached[InputShard(input: batch.input, shard: batch.records.shard)] =
-        batch.records.range.upperBound
-    }
-    return !cut.isComplete || !reached.hasReached(Array(cut.offsets.prefix(currentInputCount)))
+    return !cut.isComplete
+      || !position.after(batches).hasReached(Array(cut.offsets.prefix(currentInputCount)))
   }
 
   private func readSources(at now: StepPlanner.Now) {

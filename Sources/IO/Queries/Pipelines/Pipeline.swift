@@ -50,11 +50,13 @@ package struct Pipeline {
   /// Warns about incomplete tables, and about aggregates and lookups that take the changes of a table for events.
   func warnings(about inputs: [ContinuousPlan.Input], of query: ContinuousQuery) -> [String] {
     let mixed = mixedCommitsWarning(about: query).map { [$0] } ?? []
+    let readsRecords = inputs.contains { $0.role == .source && !$0.isTable }
     return mixed
       + zip(inputs, query.spec.inputs).compactMap { input, bound in
         if bound.isTable {
-          // A lookup's statement more likely means the column of its source.
-          let sql = input.role == .source ? query.spec.settings["sql"]?.asString : nil
+          // A statement that also reads records more likely means their column.
+          let sql =
+            input.role == .source && !readsRecords ? query.spec.settings["sql"]?.asString : nil
           return RecordOnlyColumns.warning(in: sql ?? "", table: input.table)
         }
         guard engine.stream(of: bound.stream)?.view == nil, query.kind != .table,

@@ -65,12 +65,33 @@ final class UpstreamWait {
             poll(query, until: tails, delay: min(delay * 1.5, .milliseconds(100)))
           }
         }
-        outcome.summaries.append(summary)
-        outcome.hasStoppedQuery = outcome.hasStoppedQuery || isStopped
-        outcome.hasBacklog = outcome.hasBacklog || !hasCaughtUp
-        remaining.removeFirst()
-        start()
+        guard current.hasStagesOrRefresh, hasCaughtUp, summary.state != .backoff else {
+          return pass(summary, isStopped: isStopped, hasBacklog: !hasCaughtUp)
+        }
+        awaitRows(of: current, summary, isStopped: isStopped)
       })
+  }
+
+  /// The rows of a view with `refresh` or `now()` can be behind its position until a fresh read asks for them.
+  private func awaitRows(of view: ContinuousQuery, _ summary: QuerySummary, isStopped: Bool) {
+    queries.placement.rows(
+      of: view, RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1)), isFresh: true,
+      on: executor,
+      reply: executor.confine { [self] (result: Result<ViewRows, RowsFailure>) in
+        switch result {
+        case .success: pass(summary, isStopped: isStopped, hasBacklog: false)
+        case .failure(.stopped): pass(summary, isStopped: true, hasBacklog: true)
+        case .failure: retry(after: .milliseconds(100), start)
+        }
+      })
+  }
+
+  private func pass(_ summary: QuerySummary, isStopped: Bool, hasBacklog: Bool) {
+    outcome.summaries.append(summary)
+    outcome.hasStoppedQuery = outcome.hasStoppedQuery || isStopped
+    outcome.hasBacklog = outcome.hasBacklog || hasBacklog
+    remaining.removeFirst()
+    start()
   }
 
   private func retry(after delay: Duration, _ body: @escaping () -> Void) {

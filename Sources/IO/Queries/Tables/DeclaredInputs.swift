@@ -46,13 +46,18 @@ extension Engine {
       plan.inputs.contains { $0.table == table.name }
     }
     plan.publishesCommits =
-      plan.kind == .view && plan.inputs[0].isTable && allNodesSupportTables
+      plan.kind == .view && plan.hasSourceTable && allNodesSupportTables
       && plan.inputs.compactMap { stream(named: $0.stream) }.contains {
         $0.table != nil || $0.view?.publishesCommits == true
           || !connectors(that: .write, $0).filter(\.isSource).isEmpty
       }
     return plan
   }
+}
+
+extension ContinuousPlan {
+  /// Whether an input other than a lookup is a table. With stages or `refresh`, others can be plain streams.
+  var hasSourceTable: Bool { inputs.contains { $0.isTable && $0.role == .source } }
 }
 
 extension ContinuousQuery {
