@@ -11,6 +11,7 @@ import { watchProblems } from "../ui/problems.js";
 import { creatorFact } from "../ui/related.js";
 import { resourcePage, retained } from "../ui/resource.js";
 import { warningsNotice } from "../ui/sql.js";
+import { table } from "../ui/table.js";
 import { trendCharts } from "../ui/trend.js";
 import { actions } from "./actions.js";
 import { VIEW, known, pathOf, stateBadge, stateSize } from "./model.js";
@@ -28,6 +29,7 @@ const SETTINGS = {
   lateness: "Lateness",
   idle: "Idle after",
   key: "Output key",
+  refresh: "Refresh interval",
   keep: "Keep rows for",
   start: "Start",
 };
@@ -94,6 +96,7 @@ function definition(kind, query) {
     ["Inputs", query.inputs.map((name, index) => [index > 0 && ", ", streamLink(name)])],
     kind === VIEW ? ["Changes", streamLink(query.name)] : ["Output", streamLink(query.into)],
     ["Dead letters", query.dead_letter ? streamLink(query.dead_letter.stream) : "Counted, but not kept"],
+    kind === VIEW && ["Updates", query.refresh ? "Runs the statement again when needed" : "Incremental"],
     ...settings,
     query.watermark && ["Watermark", fullTime(query.watermark)],
     query.node && ["Node", query.node],
@@ -101,6 +104,29 @@ function definition(kind, query) {
     creatorFact(query),
   ]);
   return section({ title: "Definition" }, h("div", { class: "card" }, list));
+}
+
+/** @param {Query} view */
+function stages(view) {
+  if (!view.stages) return null;
+  /** @type {{sql: string, rows: string, number: number}[]} */
+  const rows = view.stages.map((/** @type {object} */ stage, /** @type {number} */ index) => ({
+    ...stage,
+    number: index + 1,
+  }));
+  return section(
+    { title: "Stages", description: "The server maintains the view through these statements, in this order." },
+    table({
+      label: "Stages",
+      columns: [
+        { title: "Stage", cell: ({ number }) => String(number) },
+        { title: "Statement", wrap: true, cell: ({ sql }) => h("code", null, sql) },
+        { title: "Stored rows", numeric: true, cell: stage => (view.state === "starting" ? "–" : count(stage.rows)) },
+      ],
+      rows,
+      key: ({ number }) => String(number),
+    }),
+  );
 }
 
 /** @param {Kind} kind @param {import("../core/router.js").Route} route */
@@ -135,6 +161,7 @@ export function detailPage(kind, route) {
         panel,
         trendCharts(query, query.lag, { Processed: query.records_in, Written: query.records_out }),
         definition(kind, query),
+        stages(query),
       ];
     },
   });

@@ -11,6 +11,7 @@ import { FieldError, field, showError, valuesOf } from "../ui/form.js";
 import { conditional, nameField, nameFrom, showSections, streamField } from "../ui/inputs.js";
 import { warningsNotice } from "../ui/sql.js";
 import { VIEW, pathOf } from "./model.js";
+import { refreshField, refreshOffer } from "./refresh.js";
 
 /** @typedef {import("../ui/form.js").Values} Values */
 /** @typedef {import("./model.js").Kind} Kind */
@@ -78,7 +79,7 @@ function moreFields(kind) {
   return [
     inputFields(kind),
     kind === VIEW
-      ? textField("keep", "Drop idle rows after", "30d")
+      ? [refreshField(), textField("keep", "Drop idle rows after", "30d")]
       : [
           textField("time", "Event time (SQL)", "ts"),
           textField("lateness", "Lateness", "5s"),
@@ -112,7 +113,7 @@ function settingsFrom(values) {
     throw new FieldError("join", "This is not valid JSON.");
   }
   return {
-    ...texts("into", "time", "lateness", "key", "keep"),
+    ...texts("into", "time", "lateness", "key", "keep", "refresh"),
     start: text("start"),
     sql: values.sql,
     join,
@@ -126,7 +127,15 @@ function settingsFrom(values) {
 /** @param {Kind} kind @param {AbortSignal} signal @param {string} sql The initial statement. */
 export function createDialog(kind, signal, sql = "") {
   const output = h("div", { class: "stack" });
+  const offer = refreshOffer("Create");
   let running = new AbortController();
+  /** @param {Values} values */
+  const request = values => ({
+    method: "PUT",
+    path: pathOf(kind, nameFrom(values)),
+    headers: { "If-None-Match": "*" },
+    body: settingsFrom(values),
+  });
 
   async function preview() {
     const form = /** @type {HTMLFormElement} */ (output.closest("form"));
@@ -135,8 +144,8 @@ export function createDialog(kind, signal, sql = "") {
     showError(form, null);
     try {
       const body = settingsFrom(valuesOf(form));
-      const request = { method: "POST", path: "/v1/sql", query: { format: "events" }, body };
-      const statement = new Statement(body.sql, attempt.signal, request);
+      const run = { method: "POST", path: "/v1/sql", query: { format: "events" }, body };
+      const statement = new Statement(body.sql, attempt.signal, run);
       replace(output, h("p", { class: "muted", role: "status" }, "Running the preview…"));
       await statement.run(() => {});
       if (attempt.signal.aborted) return;
@@ -151,6 +160,7 @@ export function createDialog(kind, signal, sql = "") {
     } catch (error) {
       replace(output);
       showError(form, error);
+      offer.consider(error);
     }
   }
 
@@ -175,6 +185,7 @@ export function createDialog(kind, signal, sql = "") {
             ? "To preview a statement that reads a view, list that view under Tables."
             : "The statement cannot be changed later.",
       }),
+      offer.node,
       kind !== VIEW && [
         streamField({ name: "into", label: "Output stream", required: true, hint: "Created if it does not exist." }),
         windowFields(),
@@ -183,12 +194,8 @@ export function createDialog(kind, signal, sql = "") {
       can("sql:run") && h("div", null, button("Preview", preview, { icon: "play" })),
       output,
     ],
-    request: values => ({
-      method: "PUT",
-      path: pathOf(kind, nameFrom(values)),
-      headers: { "If-None-Match": "*" },
-      body: settingsFrom(values),
-    }),
+    request,
+    submit: values => offer.send(request(values)),
     done: ({ name }) => navigate(href(kind.page, name)),
   });
   showSections(element);
@@ -197,12 +204,13 @@ export function createDialog(kind, signal, sql = "") {
 
 /** @param {Kind} kind @param {Query} query @param {string} etag @param {() => unknown} done */
 export function editDialog(kind, query, etag, done) {
-  const { keep, lateness, idle, dead_letter: deadLetter } = query.replacement ?? query;
+  const { keep, refresh, lateness, idle, dead_letter: deadLetter } = query.replacement ?? query;
   formDialog({
     title: `Edit the ${kind.noun}`,
     submitLabel: "Save",
     body: [
       kind === VIEW && field({ name: "keep", label: "Drop idle rows after", value: keep, placeholder: "Never" }),
+      refresh && field({ name: "refresh", label: "Refresh interval", value: refresh, required: true }),
       lateness && [
         field({ name: "lateness", label: "Lateness", value: lateness, required: true }),
         field({ name: "idle", label: "Idle after", value: idle, placeholder: "Never" }),
@@ -225,6 +233,12 @@ export function rebuildRequest(name, etag, body) {
 
 /** @param {Query} view @param {string} etag @param {() => unknown} done */
 export function replaceDialog(view, etag, done) {
+  const offer = refreshOffer("Replace");
+  /** @param {Values} values */
+  const request = values => {
+    const { sql, start, tables = null, join = null, per = null } = settingsFrom(values);
+    return rebuildRequest(view.name, etag, { sql, start, tables, join, per, refresh: values.refresh.trim() || null });
+  };
   formDialog({
     title: "Replace the statement",
     submitLabel: "Replace",
@@ -238,7 +252,9 @@ export function replaceDialog(view, etag, done) {
         required: true,
         hint: "Readers get the current rows until the new ones have caught up.",
       }),
+      offer.node,
       inputFields(VIEW, view),
+      refreshField(view.refresh),
       field({
         name: "start",
         label: "Start at",
@@ -249,10 +265,8 @@ export function replaceDialog(view, etag, done) {
         ],
       }),
     ],
-    request(values) {
-      const { sql, start, tables = null, join = null, per = null } = settingsFrom(values);
-      return rebuildRequest(view.name, etag, { sql, start, tables, join, per });
-    },
+    request,
+    submit: values => offer.send(request(values)),
     done,
   });
 }

@@ -21,7 +21,7 @@ export const VIEW = {
   page: "views",
   noun: "view",
   title: "Views",
-  purpose: "A view keeps the result of an aggregation up to date, so that you can read it by key or follow it live.",
+  purpose: "A view keeps the result of a statement up to date, so that you can read it by key or follow it live.",
 };
 
 const STATES = /** @type {const} */ ({

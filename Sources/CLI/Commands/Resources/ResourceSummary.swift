@@ -33,6 +33,11 @@ enum ResourceSummary {
         "\($0["name"]?.displayText ?? "") \($0["type"]?.displayText ?? "")"
       }
       return rows(.string(lines.joined(separator: "\n")), path)
+    case .array(let stages) where path == "stages":
+      return stages.enumerated().flatMap { index, stage in
+        let size = Readable.count(stage["rows"]?.asCount ?? 0, "row")
+        return rows(.string("\(size)\n\(stage["sql"]?.displayText ?? "")"), "stage.\(index + 1)")
+      }
     case .array(let elements) where elements.contains { $0.asObject != nil }:
       return elements.enumerated().flatMap { rows($0.element, "\(path).\($0.offset + 1)") }
     default:

@@ -5,7 +5,7 @@ import Wire
 struct ViewsCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "views",
-    abstract: "Manage materialized views, which keep an aggregate up to date.",
+    abstract: "Manage materialized views, which keep the result of a SELECT up to date.",
     discussion: """
         millrace views create spend \\
           'SELECT user, sum(total) AS spent FROM orders GROUP BY user'

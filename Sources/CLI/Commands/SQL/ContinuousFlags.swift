@@ -112,6 +112,19 @@ struct WatermarkFlags: ParsableArguments {
   }
 }
 
+struct RefreshFlag: ParsableArguments {
+  @Option(
+    help: ArgumentHelp(
+      "Run the statement again at most this often, which works for any SELECT. With `never`, "
+        + "each record updates the result. (default: never)", valueName: "DURATION"))
+  var refresh: String?
+
+  func add(to fields: inout JSONObject) {
+    guard let refresh else { return }
+    fields["refresh"] = .some(refresh == "never" ? .null : DurationArgument.json(refresh))
+  }
+}
+
 /// The flags that only views have.
 struct ViewFlags: ParsableArguments {
   @Option(
@@ -119,6 +132,7 @@ struct ViewFlags: ParsableArguments {
       "Remove rows that have not changed for this long, or keep them `forever`.",
       valueName: "DURATION"))
   var keep: String?
+  @OptionGroup var refresh: RefreshFlag
   @Option(
     help: ArgumentHelp(
       "Apply ORDER BY and LIMIT to each value of this column. Repeatable.", valueName: "COLUMN"))
@@ -128,6 +142,7 @@ struct ViewFlags: ParsableArguments {
   func fields() throws(CommandError) -> JSONObject {
     var fields = try inputs.fields()
     if let keep { fields["keep"] = .some(keep == "forever" ? .null : DurationArgument.json(keep)) }
+    refresh.add(to: &fields)
     if !per.isEmpty { fields["per"] = .array(per.map(JSONValue.string)) }
     return fields
   }

@@ -43,6 +43,7 @@ struct SQLCommand: ClientCommand {
       that leaves the result is printed as {"_key":KEY,"_removed":true}.
       """)
   var follow = false
+  @OptionGroup var refresh: RefreshFlag
   @OptionGroup(title: "Inputs") var inputs: InputFlags
   @OptionGroup(title: "Event time") var eventTime: EventTimeFlags
   @OptionGroup(title: "Server") var serverOptions: ServerOptions
@@ -51,7 +52,8 @@ struct SQLCommand: ClientCommand {
 
   func execute() throws(CommandError) {
     let parameters = try parameterObject()
-    let fields = try eventTime.fields(with: inputs)
+    var fields = try eventTime.fields(with: inputs)
+    refresh.add(to: &fields)
     let server = try serverOptions.server()
     var text = statement
     // Read before creating the client, whose signal handler would keep Ctrl-C from ending the read.

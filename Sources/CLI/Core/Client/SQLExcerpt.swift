@@ -49,6 +49,9 @@ extension CommandError {
         reason[..<(excerpt?.lowerBound ?? reason.endIndex)] + "\n"
         + SQLExcerpt.caret(under: position, in: text)
     }
+    if error.hint == nil, reason.contains("`refresh`") {
+      error.hint = "To run the statement again at most every 10 seconds, add --refresh 10s."
+    }
     if clause != "sql" { error.reason = "--\(clause): \(error.reason)" }
     return error
   }

@@ -22,13 +22,13 @@
 -spec ensure(term(), resource(), map()) -> result().
 ensure(Client, Resource, Settings) -> call(Client, put, Resource, [], Settings).
 
-%% @doc Changes `lateness', `idle', `keep' or `dead_letter', and keeps the state. `null' restores a default, except that
-%% it turns `idle' off.
+%% @doc Changes `lateness', `idle', `keep', `dead_letter' or the interval of `refresh', and keeps the state. `null'
+%% restores a default, except that it turns `idle' off.
 -spec update(term(), resource(), map()) -> result().
 update(Client, Resource, Settings) -> call(Client, patch, Resource, [], Settings).
 
-%% @doc Starts to compute a view again with a changed `sql', `tables', `join', `per' or `start'. The status has
-%% `replacement' until readers switch to the new rows. An empty map cancels the replacement.
+%% @doc Starts to compute a view again with a changed `sql', `tables', `join', `per', `refresh' or `start'. The status
+%% has `replacement' until readers switch to the new rows. An empty map cancels the replacement.
 -spec rebuild(term(), {view, binary()}, map()) -> result().
 rebuild(Client, View, Settings) -> call(Client, patch, View, <<"?rebuild=true">>, Settings).
 

@@ -390,14 +390,16 @@ class AsyncClient:
         """Creates a materialized view. Also succeeds if the same view exists.
 
         `settings` are the fields of the HTTP API, such as `tables=["orders"]`, `per="country"` or `keep="30d"`.
+        A statement that cannot be maintained incrementally needs an interval, such as `refresh="10s"`.
         """
         return await self._put("views", view, {"sql": sql, **settings})
 
     async def update_view(self, view: str, *, rebuild: bool = False, **settings: Any) -> dict[str, Any]:
-        """Changes `keep` or `dead_letter`, and keeps the rows. None restores a default.
+        """Changes `keep`, `dead_letter` or the interval of `refresh`, and keeps the rows. None restores a default.
 
-        With `rebuild=True`, it also changes `sql`, `tables`, `join`, `per` or `start`. The call returns at once, and
-        `get_view` has `replacement` until readers switch to the new rows. A rebuild without settings cancels that.
+        With `rebuild=True`, it also changes `sql`, `tables`, `join`, `per` or `start`, and adds or removes `refresh`.
+        The call returns at once, and `get_view` has `replacement` until readers switch to the new rows. A rebuild
+        without settings cancels that.
         """
         return await self.call("PATCH", f"/v1/views/{name(view)}{'?rebuild=true' if rebuild else ''}", settings)
 
