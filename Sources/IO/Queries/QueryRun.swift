@@ -346,8 +346,7 @@ final class QueryRun {
 
   func reportIfCaughtUp() {
     guard let caughtUp, hasStepped, let time = source?.planner.completeUntil,
-      source?.isAtCommit == true, let refresh = source?.planner.refresh,
-      refresh.hasRefreshed || !refresh.hasInterval
+      source?.isAtCommit == true, source?.planner.refresh.allowsSwitch == true
     else { return }
     if phase == .idle || time > services.clock.now.milliseconds - 1000 { caughtUp() }
   }
@@ -478,9 +477,10 @@ final class QueryRun {
     var progress = before
     progress.input = source.position
     progress.counts.add(counts)
-    progress.isPublishing =
+    let isIncomplete =
       settings.definition.publishesCommits && source.planner.isUnpublished
-      && (before.isPublishing || changes > 0)
+      || settings.definition.refreshMilliseconds != nil && result.hasMore
+    progress.isPublishing = isIncomplete && (before.isPublishing || changes > 0)
     if query.kind == .view { progress.changes += changes }
     let bytes = frames.frames.isEmpty ? 0 : frames.byteCount + Self.groupOverheadBytes
     let hasStatePart = frames.frames.first?.shard == query.journal.id

@@ -200,6 +200,9 @@ static const millrace_console_file files[] = {
   {"queries/model.js", (const unsigned char[]){
 #embed "../../Console/queries/model.js" suffix(,)
   0}},
+  {"queries/refresh.js", (const unsigned char[]){
+#embed "../../Console/queries/refresh.js" suffix(,)
+  0}},
   {"queries/rows.js", (const unsigned char[]){
 #embed "../../Console/queries/rows.js" suffix(,)
   0}},

@@ -169,19 +169,17 @@ struct StepPlanner {
     let closes = watermark != applied && nextClose.map { $0 <= watermark ?? .min } == true
     let expires =
       nextExpiry.map { $0 <= now.wall.milliseconds } == true
-      && (firstExpiry ?? .min <= watermarkLimit || refresh.hasTimer)
-    let demand = refresh.demand.flatMap { position.after(batches).hasReached($0.tails) ? $0 : nil }
-    let refreshes = demand != nil && !isUnpublished && !refresh.isStalled
+      && firstExpiry ?? .min <= watermarkLimit
+    let meetsDemand = refresh.demand.map { position.after(batches).hasReached($0.tails) } ?? false
+    let refreshes = meetsDemand && !isUnpublished && !refresh.isStalled
     guard !batches.isEmpty || isForced || hasMore || closes || expires || refreshes else {
       return nil
     }
-    // The clock may have been set back since the demand.
     var step = ContinuousStep(
-      batches: batches, watermarkMilliseconds: watermark,
-      nowMilliseconds: max(now.wall.milliseconds, demand?.timeMilliseconds ?? .min))
-    step.refreshesNow = demand != nil
+      batches: batches, watermarkMilliseconds: watermark, nowMilliseconds: now.wall.milliseconds)
     if !position.hasReached(tails) { step.expiryMilliseconds = completeUntil }
     step.expiryMilliseconds = min(step.expiryMilliseconds, watermarkLimit)
+    if meetsDemand { refresh.enforceDemand(in: &step) }
     return step
   }
 
@@ -237,7 +235,7 @@ struct StepPlanner {
     (earliestOpen, firstExpiry) = (result.earliestOpenMilliseconds, result.nextExpiryMilliseconds)
     isUnpublished = publishesCommits && (step.isPartial || hasMore)
     hasPendingOutput = isUnpublished || hasMore && records == 0 && !usesEventTime
-    refresh.advance(step, result, to: position, hasPendingOutput: hasPendingOutput)
+    refresh.advance(step, result, to: position)
     nextExpiry = result.nextExpiryMilliseconds.map {
       max($0, step.nowMilliseconds + Self.expiryIntervalMilliseconds)
     }

@@ -109,7 +109,7 @@ package final class StepSource {
     feed = InputFeed(engine: engine, on: executor)
     planner = StepPlanner(
       definition, plan, at: position, isBounded: endsAtTails, now: clock.monotonic)
-    guard definition.time != nil || definition.keepMilliseconds != nil, !endsAtTails else { return }
+    guard definition.time != nil || definition.expiresGroups, !endsAtTails else { return }
     gate = WatermarkGate(
       zip(streams, plan.inputs).map { $1.role == .latest ? nil : $0 },
       definition, services: services, on: executor)
@@ -178,8 +178,7 @@ package final class StepSource {
     guard !isStopped else { return }
     let awake = executor.confine { [weak self] (_: Void) in self?.awake() }
     if position.lag(behind: tails) > 0 { hasChanged = true }
-    let waitsForGate = gate?.isWaiting == true && !planner.refresh.hasTimer
-    var delay = hasChanged || waitsForGate ? nil : planner.delay(tails, now: now)
+    var delay = hasChanged || gate?.isWaiting == true ? nil : planner.delay(tails, now: now)
     if planner.isUnpublished { delay = Self.cutInterval }
     waiter = (wake, delay.map { executor.schedule(after: $0) { awake(()) } })
     if hasChanged { executor.execute { awake(()) } }

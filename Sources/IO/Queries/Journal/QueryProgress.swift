@@ -37,7 +37,7 @@ struct QueryProgress: Equatable, Sendable {
   var state = StateLog()
   /// While a view is being reset, the key of the last row whose removal was appended.
   var clearedThrough: ByteBuffer?
-  /// Whether a view's rows may have only a part of a commit that is too large for one step.
+  /// Whether a view's rows may have only a part of a commit or refresh that is too large for one step.
   var isPublishing = false
 }
 
