@@ -25,11 +25,13 @@ final class CompiledStatement {
   private var plans: some Sequence<ScanPlan> { tables.lazy.flatMap(\.plans) }
 
   /// - Parameters:
-  ///   - presence: Set for an ad-hoc statement, whose names are bound by the fields that its streams have.
+  ///   - presence: Set for a statement whose names are bound by the fields that its streams have. It is taken to be
+  ///     ad hoc, unless it `isRepeated`.
   ///   - openStream: Authorizes each stream that the text names, and returns its declared columns.
   init(
     _ text: SQLText, on connection: SQLConnection, source: any TableSource,
     parameterKinds: [String: ValueKind] = [:], presence: (any FieldPresence)? = nil,
+    isRepeated: Bool = false,
     openStream: (String) throws(SQLError) -> [DeclaredColumn] = { _ in [] }
   ) throws(SQLError) {
     var text = text
@@ -85,31 +87,34 @@ final class CompiledStatement {
     resultColumns = ResultColumn.all(of: handle).map {
       ResultColumn(internalName: schema.text.withoutQualifiers($0.internalName), field: $0.field)
     }
-    let sql = String(decoding: schema.text.rewritten, as: UTF8.self)
-    let rewriter = try replace(&handle, withRewriteOf: sql, isAdHoc: presence != nil)
+    let rewriter = parse(isAdHoc: presence != nil && !isRepeated)
+    rewriter?.rewritesOuterJoins = presence != nil
+    try replace(&handle, using: rewriter)
     scalesOfSums = rewriter?.scalesOfSums ?? [:]
   }
 
   deinit { sqlite3_finalize(handle) }
 
-  /// Applies the rules of `StatementRewriter`, which leave `text` and the layout of a view's state as they are.
+  /// Returns the syntax tree with its names and types, or nil if the statement exceeds the parser's limits.
   /// - Parameters:
-  ///   - statement: The prepared form of `sql`, which reads this statement's tables.
+  ///   - sql: Another statement that reads this one's tables.
   ///   - columnKinds: The kinds of the columns that are not fields.
-  /// - Returns: Nil if the statement exceeds the parser's limits.
-  func replace(
-    _ statement: inout OpaquePointer?, withRewriteOf sql: String,
-    columnKinds: [String: ValueKind] = [:], isAdHoc: Bool = false
-  ) throws(SQLError) -> StatementRewriter? {
-    guard
-      let rewriter = StatementRewriter(
-        sql, columns: columns, declaredColumns: declaredColumns,
-        declared: parameterKinds.merging(columnKinds) { $1 }, isAdHoc: isAdHoc, on: connection)
-    else {
-      connection.checks.notes.insert(StatementRewriter.uncheckedNote)
-      return nil
-    }
-    guard let rewritten = rewriter.rewrite() else { return rewriter }
+  func parse(_ sql: String? = nil, columnKinds: [String: ValueKind] = [:], isAdHoc: Bool = false)
+    -> StatementRewriter?
+  {
+    StatementRewriter(
+      sql ?? String(decoding: schema.text.rewritten, as: UTF8.self), columns: columns,
+      declaredColumns: declaredColumns, declared: parameterKinds.merging(columnKinds) { $1 },
+      isAdHoc: isAdHoc, on: connection)
+  }
+
+  /// Applies the rules of `StatementRewriter`, which leave `text` and the layout of a view's state as they are.
+  /// - Parameter statement: The prepared form of the rewriter's text.
+  func replace(_ statement: inout OpaquePointer?, using rewriter: StatementRewriter?)
+    throws(SQLError)
+  {
+    if rewriter == nil { connection.checks.notes.insert(StatementRewriter.uncheckedNote) }
+    guard let rewritten = rewriter?.rewrite() else { return }
     var replacement: OpaquePointer?
     switch sqlite3_prepare_v2(connection.handle, rewritten, -1, &replacement, nil) {
     case SQLITE_OK:
@@ -118,7 +123,6 @@ final class CompiledStatement {
     case SQLITE_ERROR: connection.checks.notes.insert(StatementRewriter.uncheckedNote)
     case let status: throw connection.takeError(status: status)
     }
-    return rewriter
   }
 
   /// Returns the top-level fields that the statement names for a stream. A field counts for every stream if the text

@@ -58,7 +58,7 @@ struct StatementParameters {
     return kinds
   }
 
-  private func value(named name: String?, at index: Int) -> [UInt8]? {
+  func value(named name: String?, at index: Int) -> [UInt8]? {
     // SQLite numbers `$2` by its first use, like any other name.
     let position = name.flatMap { UInt16(Self.withoutPrefix($0)) }.map { Int($0) - 1 } ?? index
     return positional.indices.contains(position)

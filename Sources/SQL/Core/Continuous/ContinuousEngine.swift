@@ -1,6 +1,7 @@
 // Runs one continuous query or view with its state file, synchronously, inside a worker process.
 //
 // - `ContinuousStatement` compiles the SQL, and `SourceUse` and `ViewOutline` reject what cannot be maintained.
+// - `EvaluatorChoice` then splits a view into stages, or runs it again if it has `refresh`.
 // - A `ContinuousOperator` evaluates each step: per record, as a view, or by event time.
 // - `StateFile` holds all state as ordered keys and values, and logs each change for the journal.
 //
@@ -14,8 +15,8 @@ package final class ContinuousEngine {
   package let opening: SessionOpening
 
   private let state: StateFile
-  private let current: StatementEvaluator
-  private let replacement: StatementEvaluator?
+  private let current: any StepEvaluator
+  private let replacement: (any StepEvaluator)?
   /// Nil once the file is known to match the definition.
   private var pendingSwitch: StatementSwitch?
   private let reader: ViewFileReader
@@ -25,8 +26,34 @@ package final class ContinuousEngine {
   package static func validate(_ definition: ContinuousDefinition) throws(SQLError)
     -> ContinuousPlan
   {
-    try ContinuousEngine(definition, path: ":memory:", isTemporary: true, stateBytesMax: .max)
-      .opening.plan
+    let state = try StateFile.open(path: ":memory:", isTemporary: true)
+    var plans: [ContinuousPlan] = []
+    for part in [definition] + definition.replacement {
+      switch try EvaluatorChoice(part, in: state) {
+      case .ready(let evaluator): plans.append(evaluator.plan)
+      case .needsFields(let plan): return plan
+      }
+    }
+    return plan(plans[0], replacement: plans.dropFirst().first)
+  }
+
+  private static func plan(_ current: ContinuousPlan, replacement: ContinuousPlan?)
+    -> ContinuousPlan
+  {
+    var plan = current
+    plan.inputs += replacement?.inputs ?? []
+    if replacement != nil { plan.keyColumn = nil }
+    return plan
+  }
+
+  private static func evaluator(of definition: ContinuousDefinition, in state: StateFile)
+    throws(SQLError) -> any StepEvaluator
+  {
+    guard case .ready(let evaluator) = try EvaluatorChoice(definition, in: state) else {
+      throw SQLError(
+        .invalid, "Several inputs can have a column of the statement. Qualify it, as in t.name.")
+    }
+    return evaluator
   }
 
   /// Deletes a state file that no engine has open.
@@ -39,23 +66,23 @@ package final class ContinuousEngine {
     _ definition: ContinuousDefinition, path: String, isTemporary: Bool, stateBytesMax: Int,
     recordBytesMax: Int = 1 << 20
   ) throws(SQLError) {
-    let statement = try ContinuousStatement(definition)
     let state = try StateFile.open(path: path, isTemporary: isTemporary)
     self.state = state
     self.stateBytesMax = stateBytesMax
     self.recordBytesMax = recordBytesMax
     replacement = try definition.replacement.first.map { next throws(SQLError) in
-      try StatementEvaluator(ContinuousStatement(next), in: state)
+      try Self.evaluator(of: next, in: state)
     }
-    current = try StatementEvaluator(statement, in: state)
-    if statement.kind == .view {
+    current = try Self.evaluator(of: definition, in: state)
+    if current.plan.kind == .view {
       pendingSwitch = StatementSwitch(definition: definition, state: state)
     }
     reader = ViewFileReader(of: state)
-    var plan = current.plan
-    plan.inputs += replacement?.plan.inputs ?? []
-    if replacement != nil { plan.keyColumn = nil }
-    opening = SessionOpening(plan: plan, version: try state.version(), size: try state.size())
+    var size = try state.size()
+    size.stageRows = try current.stageRows()
+    opening = SessionOpening(
+      plan: Self.plan(current.plan, replacement: replacement?.plan), version: try state.version(),
+      size: size)
   }
 
   deinit {
@@ -69,8 +96,10 @@ package final class ContinuousEngine {
     let bytesBefore = try state.size().bytes
     var result = try evaluate(step, timeLimit: timeLimit)
     if let sweep = step.sweep { result.sweep = try state.sweep(sweep) }
+    let stageRows = try current.stageRows()
     result.changes = try state.takeChanges()
     result.size = try state.size()
+    result.size.stageRows = stageRows
     // A step that frees space succeeds even above the limit.
     guard result.size.bytes <= max(stateBytesMax, bytesBefore) else {
       throw SQLError(
@@ -108,6 +137,8 @@ package final class ContinuousEngine {
         evaluator.plan.inputs.indices.contains(step.batches[$0].input - first)
       }
       var part = step
+      // Readers switch to the replacement once it has caught up, so its rows must not wait for an interval.
+      if evaluator === replacement { part.refreshesNow = true }
       part.batches = positions.map {
         .init(input: step.batches[$0].input - first, records: step.batches[$0].records)
       }
@@ -122,6 +153,7 @@ package final class ContinuousEngine {
       (combined.output, combined.nextExpiryMilliseconds) = (
         result.output, result.nextExpiryMilliseconds
       )
+      combined.awaitsRefresh = result.awaitsRefresh
       if evaluator === replacement { combined.fields = result.fields }
     }
     return combined

@@ -22,7 +22,17 @@ final class ContinuousStatement {
     }
   }
 
+  enum Role {
+    /// The statement is maintained as it stands.
+    case single
+    /// The statement of a view that is split into stages or run again. It may have any form.
+    case whole(any FieldPresence)
+    case stage(StageOptions)
+  }
+
   let definition: ContinuousDefinition
+  /// Nil unless the statement is a stage.
+  private(set) var stage: StageOptions?
   let kind: ContinuousDefinition.Kind
   let compiled: CompiledStatement
   /// The sources in the order of the text, and then the entries of `join`.
@@ -32,33 +42,42 @@ final class ContinuousStatement {
   let usesEventTime: Bool
   /// Whether this is a view whose sources are tables.
   let isOverTables: Bool
-  private let parameters: StatementParameters
+  let parameters: StatementParameters
 
   var connection: SQLConnection { compiled.connection }
 
   /// Binds the definition's parameters. With a window, the operator binds `:start` and `:end`.
-  init(_ definition: ContinuousDefinition) throws(SQLError) {
+  init(_ definition: ContinuousDefinition, as role: Role = .single) throws(SQLError) {
     usesEventTime = definition.usesEventTime
-    let text = try Self.checkedText(of: definition)
+    var presence: (any FieldPresence)?
+    if case .whole(let fields) = role { presence = fields }
+    var fieldKinds: [String: ValueKind] = [:]
+    if case .stage(let options) = role { (stage, fieldKinds) = (options, options.fieldKinds) }
+    let isWhole = presence != nil
+    let text = try Self.checkedText(of: definition, isDeterministic: !isWhole)
     parameters = try StatementParameters(json: definition.parameters)
     var definition = definition
     let unjoined = Set(text.outline.indices(with: .table).map { text.tokens[$0].text }).subtracting(
       definition.joins.map(\.table))
-    definition.tables += unjoined.intersection(definition.views)
+    definition.tables += unjoined.intersection(definition.views).filter {
+      !text.outline.commonTables.contains($0.asciiLowercased)
+    }
     self.definition = definition
     isOverTables =
       definition.kind != .query && !usesEventTime && !unjoined.isDisjoint(with: definition.tables)
-    let catalog = TableCatalog(definition, isOverTables: isOverTables)
+    let catalog = TableCatalog(definition, isOverTables: isOverTables || isWhole)
     let bounds: [String: ValueKind] =
-      definition.window == nil ? [:] : [":start": .instant, ":end": .instant]
+      definition.window == nil ? fieldKinds : [":start": .instant, ":end": .instant]
     let compiled = try CompiledStatement(
-      text, on: SQLConnection(isDeterministic: true), source: catalog,
-      parameterKinds: parameters.kinds(in: text.tokens).merging(bounds) { $1 },
+      text, on: SQLConnection(isDeterministic: !isWhole), source: catalog,
+      parameterKinds: parameters.kinds(in: text.tokens).merging(bounds) { $1 }, presence: presence,
+      isRepeated: true,
       openStream: { name in definition.declaredTables.first { $0.name == name }?.columns ?? [] })
     self.compiled = compiled
     try parameters.bind(to: compiled, reserved: definition.window == nil ? [] : ["start", "end"])
     inputs = try Self.inputs(
-      of: definition, text: text, tables: Set(catalog.tables.keys), isOverTables: isOverTables
+      of: definition, text: text, tables: Set(catalog.tables.keys),
+      isOverTables: isOverTables || isWhole
     ).map { input in
       var input = input
       input.isTable = definition.tables.contains(input.table)
@@ -69,10 +88,25 @@ final class ContinuousStatement {
     let aggregates = SourceUse(of: inputs[0].table, in: text).aggregates
     let isView = isOverTables || !definition.per.isEmpty || aggregates && !usesEventTime
     kind = definition.kind ?? (isView ? .view : .query)
-    if let problem = optionProblem ?? tableProblem { throw SQLError(.invalid, problem) }
+    if let problem = optionProblem ?? unknownTableProblem ?? (isWhole ? nil : tableProblem) {
+      throw SQLError(.invalid, problem)
+    }
     if text.outline.hasSubqueryWithSeveralStreamStars {
       connection.notes.insert(StatementRun.severalStarsNote)
     }
+  }
+
+  /// Returns the parts of the plan that do not depend on the evaluator, and takes the warnings of the compilation.
+  func makePlan() -> ContinuousPlan {
+    var plan = ContinuousPlan(
+      kind: kind, inputs: inputs, columns: RowEncoder(compiled).columns.map(\.name),
+      isStateless: false, usesEventTime: usesEventTime)
+    plan.warnings = compiled.takeObservations().warnings
+    return plan
+  }
+
+  var keyScope: KeyScope {
+    KeyScope(bank: StateBank(ofStatement: definition.statementNumber), stage: stage?.number ?? 0)
   }
 
   /// Rejects a statement whose result would depend on seeing several source records at once.
@@ -93,7 +127,9 @@ final class ContinuousStatement {
     return derived
   }
 
-  private static func checkedText(of definition: ContinuousDefinition) throws(SQLError) -> SQLText {
+  private static func checkedText(of definition: ContinuousDefinition, isDeterministic: Bool)
+    throws(SQLError) -> SQLText
+  {
     let (size, limit) = (definition.sql.utf8.count, StatementRun.textBytesMax)
     guard size <= limit else {
       throw SQLError(.invalid, "The statement has \(size) bytes. The limit is \(limit).")
@@ -102,7 +138,7 @@ final class ContinuousStatement {
     try text.checkTokens()
     try text.checkIsSingleQuery()
     let subject = definition.kind == .view ? "A view" : "A continuous query"
-    for index in text.tokens.indices {
+    for index in text.tokens.indices where isDeterministic {
       if let problem = text.nondeterminism(at: index, in: subject) {
         throw text.error(problem, at: index)
       }
@@ -151,12 +187,14 @@ final class ContinuousStatement {
       }
   }
 
-  private var tableProblem: String? {
-    if let name = definition.tables.first(where: { name in !inputs.contains { $0.table == name } })
-    {
-      return "`tables` lists \(name), but the statement does not read a table of that name. Use "
-        + "the name that follows FROM or JOIN, not its alias."
+  private var unknownTableProblem: String? {
+    definition.tables.first { name in !inputs.contains { $0.table == name } }.map {
+      "`tables` lists \($0), but the statement does not read a table of that name. Use the name "
+        + "that follows FROM or JOIN, not its alias."
     }
+  }
+
+  private var tableProblem: String? {
     guard let table = inputs.first(where: { $0.isTable && $0.role != .latest })?.table else {
       return nil
     }
@@ -239,7 +277,8 @@ final class DerivedStatement {
     let status = sqlite3_prepare_v2(connection.handle, sql, -1, &handle, nil)
     guard status != SQLITE_OK else {
       resultColumns = ResultColumn.all(of: handle)
-      let rewriter = try original.replace(&handle, withRewriteOf: sql, columnKinds: columnKinds)
+      let rewriter = original.parse(sql, columnKinds: columnKinds)
+      try original.replace(&handle, using: rewriter)
       resultKinds = rewriter?.resultKinds ?? []
       return
     }

@@ -16,7 +16,8 @@ final class LatestTable {
     self.state = state
     name = statement.inputs[input].table
     countsRows = statement.kind == .query
-    store = RecordStore(input: input, of: statement.compiled, in: state)
+    store = RecordStore(
+      input: (statement.stage?.firstInput ?? 0) + input, of: statement.compiled, in: state)
     isTable = statement.inputs[input].isTable
     store.isKeyed = true
     statement.tables[input].source = store

@@ -1,7 +1,7 @@
 // Evaluates the steps of one statement, in its half of a state file.
 import Wire
 
-final class StatementEvaluator {
+final class StatementEvaluator: StepEvaluator {
   let statement: ContinuousStatement
   let plan: ContinuousPlan
   let bank: StateBank
@@ -21,16 +21,21 @@ final class StatementEvaluator {
     let outline = statement.kind == .view ? try ViewOutline(statement) : nil
     evaluator = try Self.makeOperator(for: statement, outline: outline, state: state)
     eventTime = evaluator as? EventTimeOperator
-    let columns = RowEncoder(statement.compiled).columns.map(\.name)
-    var plan = ContinuousPlan(
-      kind: statement.kind, inputs: statement.inputs, columns: columns,
-      isStateless: evaluator is PerRecordOperator && latestTables.isEmpty,
-      usesEventTime: statement.usesEventTime)
+    var plan = statement.makePlan()
+    plan.isStateless = evaluator is PerRecordOperator && latestTables.isEmpty
     plan.usesPanes = eventTime?.usesPanes == true
     plan.hasTopList = outline?.order.isEmpty == false
-    plan.keyColumn = evaluator.keyResult.map { columns[$0] }
-    plan.warnings = statement.compiled.takeObservations().warnings
+    plan.keyColumn = evaluator.keyResult.map { plan.columns[$0] }
     self.plan = plan
+  }
+
+  func stageRows() -> [Int] { [] }
+
+  /// Returns how many rows the stored tables have gained since the last call.
+  func takeAddedInputRows() -> Int {
+    guard let view = evaluator as? TableView else { return 0 }
+    defer { view.addedRows = 0 }
+    return view.addedRows
   }
 
   private static func makeOperator(
@@ -61,17 +66,24 @@ final class StatementEvaluator {
       for table in latestTables where !defersLookups { try table.apply(step, output: output) }
       try evaluator.run(step, output: output)
     } catch {
-      guard error == .interrupted else { throw error }
-      throw SQLError(
-        .limitExceeded,
-        "The statement exceeded the time limit of \(DurationText.format(timeLimit)) for one step. "
-          + "Raise --query-timeout, or simplify the statement.")
+      throw error == .interrupted ? .stepTimeout(timeLimit) : error
     }
-    if !statement.definition.keepsTable { ChangeData.check(step, of: statement) }
+    if !statement.definition.keepsTable, statement.stage == nil {
+      ChangeData.check(step, of: statement)
+    }
     var result = output.finish()
     result.hasMore = result.hasMore || defersLookups
     result.fields.merge(statement.compiled.takeObservations())
     result.fields.notes.formUnion(latestTables.compactMap(\.scanWarning))
     return result
+  }
+}
+
+extension SQLError {
+  static func stepTimeout(_ limit: Duration) -> SQLError {
+    SQLError(
+      .limitExceeded,
+      "The statement exceeded the time limit of \(DurationText.format(limit)) for one step. "
+        + "Raise --query-timeout, or simplify the statement.")
   }
 }

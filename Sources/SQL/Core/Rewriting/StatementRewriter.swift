@@ -20,6 +20,8 @@ final class StatementRewriter {
   let connection: SQLConnection
   /// Whether the statement is ad hoc, so that it runs once and reads stored streams.
   let isAdHoc: Bool
+  /// Whether `RIGHT` and `FULL` joins may be rewritten. The stored layout of a window does not allow for that.
+  var rewritesOuterJoins = false
   var edits: TextEdits
   /// The probe of each expression that has one.
   var probes: [ObjectIdentifier: ValueProbe] = [:]
@@ -121,7 +123,7 @@ final class StatementRewriter {
     if isAdHoc, tree.root.selects.count == 1, !hasAddedAggregate {
       combineGroups(of: tree.root.selects[0])
     }
-    let outerJoins = isAdHoc ? selects.filter(needsLeftJoins) : []
+    let outerJoins = rewritesOuterJoins ? selects.filter(needsLeftJoins) : []
     guard edits.count > 0 || !outerJoins.isEmpty else { return nil }
     for select in selects where select.query !== tree.root { keepColumnNames(of: select) }
     // This rule repeats edited text, so it comes last, and inner statements come first.

@@ -1,10 +1,16 @@
-// Decides which stream an unqualified name of an ad-hoc statement means, from the fields that the streams have.
+// Decides which stream an unqualified name means, from the fields that the streams have.
 import Wire
 
 /// The results are exact, so a binding never depends on which records happened to be read first.
 protocol FieldPresence: AnyObject {
   /// Whether the field is declared, or any record has it. Nil if the stream has no records or cannot be read.
   func has(_ field: String, in stream: String) throws(SQLError) -> Bool?
+  /// Whether a name that no stream has is bound to one of them anyway.
+  var allowsGuesses: Bool { get }
+}
+
+extension FieldPresence {
+  var allowsGuesses: Bool { true }
 }
 
 final class NameBinder {
@@ -103,7 +109,7 @@ final class NameBinder {
       if isLast || empty != nil { break }
       innerQualifiers.formUnion(select.sources.compactMap { $0.qualifier.map(names.folded) })
     }
-    return fallback
+    return presence.allowsGuesses ? fallback : nil
   }
 
   /// In `SELECT o.id ... ORDER BY id`, the name means the result column.

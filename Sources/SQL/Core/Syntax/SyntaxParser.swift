@@ -76,8 +76,11 @@ final class SyntaxParser {
       skip("recursive")
       repeat { try commonTable(of: query) } while skip(",")
     }
+    var operatorToken = start
     repeat {
       query.selects.append(try select(in: query))
+      query.selects.last?.operatorToken = operatorToken
+      operatorToken = position
     } while skipOperator(of: query)
     let last = query.selects[query.selects.count - 1]
     last.currentClause = .orderBy
@@ -224,7 +227,7 @@ final class SyntaxParser {
         try expect("(")
         for name in try namesInParentheses() {
           select.joinColumns.insert(tokens[name].text.asciiLowercased)
-          select.joinColumnTokens.append(name)
+          source.joinColumnTokens.append(name)
         }
       }
       words = []

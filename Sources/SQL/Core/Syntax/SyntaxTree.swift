@@ -124,6 +124,8 @@ final class Source {
   /// Whether an outer join can supply NULL instead of its row.
   var isOptional = false
   var condition: Expression?
+  /// The names in its `USING` clause.
+  var joinColumnTokens: [Int] = []
   unowned let select: Select
 
   init(_ kind: Kind, _ range: ClosedRange<Int>, in select: Select) {
@@ -157,7 +159,9 @@ final class Select {
   var hasIrregularJoin = false
   /// The lowercase names in its `USING` clauses.
   var joinColumns: Set<String> = []
-  var joinColumnTokens: [Int] = []
+  var joinColumnTokens: [Int] { sources.flatMap(\.joinColumnTokens) }
+  /// The `UNION`, `EXCEPT` or `INTERSECT` before it, unless it is the first of its query.
+  var operatorToken = 0
   /// The last token of `FROM`, and the last one before the place of `HAVING`.
   var sourcesEnd = 0
   var groupingEnd = 0

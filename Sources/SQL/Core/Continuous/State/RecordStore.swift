@@ -19,6 +19,13 @@ final class RecordStore: TableSource {
   /// Whether a scan had no equality that an index could answer.
   private(set) var hasScannedAll = false
 
+  /// The number of rows that such scans have supplied.
+  var fullyScannedRows: Int {
+    scans.values.reduce(0) {
+      $0 + ($1.equalities.isEmpty && $1.expressions.isEmpty ? $1.rowCount : 0)
+    }
+  }
+
   /// Whether each record is stored under its own `_key`, which then needs no index.
   var isKeyed = false
   /// Whether to index expressions in the file, because the records change too often for a copy.
@@ -226,7 +233,8 @@ final class RecordStore: TableSource {
     if !hashes.isEmpty {
       let hash = hashes.map(\.call).joined(separator: ", ")
       let matches = hashes.map { "\($0.call) = ?\($0.position)" }.joined(separator: " AND ")
-      let index = "\(prefix[0] - Keyspace.records.rawValue + prefix[1]) \(hash)".sqlQuoted
+      let (bank, input) = (prefix[0] - Keyspace.records.rawValue, prefix[1])
+      let index = "\(input < 32 ? "\(bank + input)" : "\(bank).\(input)") \(hash)".sqlQuoted
       // The unary plus keeps SQLite from using this condition for the search, instead of the visible range.
       let isOwn =
         "+k >= x'\(prefix.hexText)' AND +k < x'\(upperBound(nil).readableBytesView.hexText)'"

@@ -30,6 +30,14 @@ enum Keyspace: UInt8 {
   case deferredChanges = 11
   /// The next value of each group that has changed since the last published commit. An empty one removes the group.
   case heldGroups = 12
+  /// The keyspaces of the stages before the last one. The stage's number and then its keyspace follow.
+  case stages = 13
+  /// When the rows of an input are next compared with the clock. The input's index follows.
+  case timers = 14
+  /// The hash of the statements of all stages, and under each stage's position its counts.
+  case stageCounts = 15
+  /// Exists while the rows of a view with `refresh` match its stored inputs.
+  case refresh = 16
 
   func byte(in bank: StateBank) -> UInt8 { bank.rawValue + rawValue }
 }
@@ -44,6 +52,23 @@ enum StateBank: UInt8 {
   var other: StateBank { self == .first ? .second : .first }
   var keys: KeyRange {
     KeyRange(start: ByteBuffer(integer: rawValue), end: ByteBuffer(integer: rawValue + 32))
+  }
+}
+
+/// The keys of one statement or stage. Only `Keyspace.records` is shared, where each stage has its own inputs.
+struct KeyScope {
+  var bank: StateBank
+  var stage: UInt8 = 0
+
+  func write(_ keyspace: Keyspace, into key: inout ByteBuffer) {
+    if stage != 0 { key.writeInteger(UInt16(Keyspace.stages.byte(in: bank)) << 8 | UInt16(stage)) }
+    key.writeInteger(keyspace.byte(in: bank))
+  }
+
+  subscript(keyspace: Keyspace) -> KeyRange {
+    var prefix = ByteBuffer()
+    write(keyspace, into: &prefix)
+    return KeyRange(prefix: prefix)
   }
 }
 

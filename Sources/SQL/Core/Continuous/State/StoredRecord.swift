@@ -33,21 +33,9 @@ struct StateRecord {
       buffer.writeBytes(row.value)
       return
     }
-    buffer.writeASCII("{")
-    let start = buffer.writerIndex
-    var members = row.isJSON ? JSONMembers(object: row.value) : nil
-    while let member = members?.next() {
-      let isKept = member.withName { name in
-        fields.contains { $0.withUnsafeBytes(name.hasSameBytes) }
-      }
-      guard isKept else { continue }
-      if buffer.writerIndex > start { buffer.writeASCII(",") }
-      buffer.writeASCII("\"")
-      buffer.writeBytes(member.rawName)
-      buffer.writeStaticString("\":")
-      buffer.writeBytes(member.value)
+    buffer.writeObject(row.isJSON ? row.value : RawBytes(literal: "{}")) { name in
+      fields.contains { $0.withUnsafeBytes(name.hasSameBytes) } ? .keep : .remove
     }
-    buffer.writeASCII("}")
   }
 
   /// The row borrows from `value`.

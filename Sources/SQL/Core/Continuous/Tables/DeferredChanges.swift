@@ -11,8 +11,8 @@ final class DeferredChanges {
   private let range: KeyRange
   private var keys: Set<ByteBuffer> = []
 
-  init(in state: StateFile) {
-    (self.state, range) = (state, KeyRange(.deferredChanges, in: state.bank))
+  init(in state: StateFile, scope: KeyScope) {
+    (self.state, range) = (state, scope[.deferredChanges])
   }
 
   /// Call it at the start of each step.
@@ -24,12 +24,13 @@ final class DeferredChanges {
   }
 
   /// Returns false if the limit has been reached.
-  func add(_ row: RecordRow, key: RawBytes, input: Int, _ format: StateRecord) throws(SQLError)
+  /// - Parameter row: Nil for a delete.
+  func add(_ row: RecordRow?, key: RawBytes, input: Int, _ format: StateRecord) throws(SQLError)
     -> Bool
   {
     guard keys.count < Self.countMax else { return false }
     var value = ByteBuffer()
-    if !row.isDelete { format.write(row, into: &value) }
+    if let row { format.write(row, into: &value) }
     try state.put(keys.insert(fullKey(key, input)).memberAfterInsert, value)
     return true
   }
@@ -46,7 +47,8 @@ final class DeferredChanges {
     let count = keys.count
     for stored in Array(keys).sortedByKey({ $0 }) {
       guard let value = try state.get(stored) else { continue }
-      let (input, key) = (Int(stored.rawBytes[1]), stored.dropping(first: 2))
+      let start = range.start.readableBytes
+      let (input, key) = (Int(stored.rawBytes[start]), stored.dropping(first: start + 1))
       defer { withExtendedLifetime((key, value)) {} }
       let row = value.readableBytes == 0 ? nil : StateRecord.read(value.rawBytes)
       if try apply(row, key.rawBytes, input) { try remove(key: key.rawBytes, input: input) }

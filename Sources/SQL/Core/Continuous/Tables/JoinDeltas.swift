@@ -43,8 +43,8 @@ struct JoinDeltas {
       select.sources.count <= Self.itemsMax, case .named = select.sources[0].kind
     else {
       throw view.error(
-        "A view over tables can join up to \(Self.itemsMax) of them with JOIN … ON or "
-          + "LEFT JOIN … ON. Write RIGHT, FULL, NATURAL, USING and parentheses in that form.",
+        "A view over tables can join up to \(Self.itemsMax) tables and subqueries in one SELECT, "
+          + "with JOIN or LEFT JOIN.",
         at: view.from.lowerBound)
     }
     defer { withExtendedLifetime(tree) {} }

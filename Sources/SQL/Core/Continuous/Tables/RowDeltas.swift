@@ -7,6 +7,7 @@ final class RowDeltas: DeltaSink {
   let columns: String
   private(set) var usedBytes = 0
   private let keyCount: Int
+  private let removesHiddenMembers: Bool
   private let compiled: CompiledStatement
   private var encoders: [ObjectIdentifier: RowEncoder] = [:]
   /// The rows of each key whose signs do not add up to zero.
@@ -15,7 +16,10 @@ final class RowDeltas: DeltaSink {
   private var value = ByteBuffer()
 
   init(_ view: ViewOutline, _ join: JoinDeltas, of statement: ContinuousStatement) {
-    let keys = join.items.enumerated().map { index, item in
+    let auxiliary = Set(statement.stage?.auxiliaryAliases.map(\.sqlQuoted) ?? [])
+    removesHiddenMembers = statement.stage?.removesHiddenMembers == true
+    let keys = join.items.filter { !auxiliary.contains($0.qualifier) }.enumerated().map {
+      index, item in
       "\(item.qualifier).\(item.table == nil ? "fullkey" : "_key") AS \(SQLText.marker)key\(index)"
     }
     // The statements order the tables differently.
@@ -42,6 +46,13 @@ final class RowDeltas: DeltaSink {
     }
     value.clear()
     try encoders[ObjectIdentifier(row)]?.writeObject(into: &value)
+    if removesHiddenMembers {
+      var visible = ByteBuffer()
+      visible.writeObject(value.rawBytes) {
+        $0.starts(with: StageText.hidden.utf8) ? .remove : .keep
+      }
+      value = visible
+    }
     try GroupKey.checkSize(key.rawBytes)
     try output.checkSize(key: key.rawBytes, value: value.rawBytes)
     var rows = changes.removeValue(forKey: key) ?? []

@@ -23,12 +23,17 @@ final class TableView: ContinuousOperator {
   private struct Table {
     let name: String
     let store: RecordStore
+    let kind: InputGate.Rules.Kind
+    let gate: InputGate?
     var deltas: [(statement: DerivedStatement, weight: Int64)] = []
   }
 
   private static let stepBytesMax = 16 << 20
+  private static let timersPerStepMax = 16_384
 
   private(set) var keyResult: Int?
+  /// The number of rows that the inputs have gained since the caller last reset it.
+  var addedRows = 0
   /// One for each input.
   private var tables: [Table] = []
   private let sink: any DeltaSink
@@ -37,12 +42,14 @@ final class TableView: ContinuousOperator {
   private let connection: SQLConnection
   private let keyParameter: Int
   private let publishesCommits: Bool
+  private let isStage: Bool
   /// Nil unless tables are joined.
   private let deferred: DeferredChanges?
 
   init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
     connection = statement.connection
     publishesCommits = statement.definition.publishesCommits
+    isStage = statement.stage != nil
     keyParameter = Int(sqlite3_bind_parameter_count(statement.compiled.handle)) + 1
     store = try GroupStore(for: statement, outline, in: state)
     let (join, condition): (JoinDeltas, String)
@@ -60,11 +67,17 @@ final class TableView: ContinuousOperator {
       sink = RowDeltas(outline, join, of: statement)
     }
     feed = SourceFeed(includesHeaders: StateRecord(for: statement.compiled).keepsHeaders)
-    deferred = join.items.count { $0.table != nil } > 1 ? DeferredChanges(in: state) : nil
+    deferred =
+      join.items.count { $0.table != nil } > 1
+      ? DeferredChanges(in: state, scope: statement.keyScope) : nil
     let deltas = join.deltas(where: condition, key: "?\(keyParameter)")
     for (index, input) in statement.inputs.enumerated() {
       var table = Table(
-        name: input.table, store: RecordStore(input: index, of: statement.compiled, in: state))
+        name: input.table,
+        store: RecordStore(
+          input: (statement.stage?.firstInput ?? 0) + index, of: statement.compiled, in: state),
+        kind: statement.stage?.inputs[input.table]?.kind ?? .table,
+        gate: try InputGate(input: index, of: statement, in: state))
       (table.store.isKeyed, table.store.indexesExpressions) = (true, true)
       statement.tables[index].source = table.store
       for delta in deltas where delta.table == input.table {
@@ -83,10 +96,11 @@ final class TableView: ContinuousOperator {
     try deferred?.load()
     try feed.forEachRecord(of: step, inputs: tables.indices, output: output) {
       row throws(SQLError) in
-      try apply(row, toInput: feed.input, output: output)
+      try apply(row, toInput: feed.input, step, output: output)
       return sink.usedBytes < Self.stepBytesMax
     }
     if try retryDeferred(output) { output.result.hasMore = true }
+    for input in tables.indices { try runTimers(ofInput: input, step, output) }
     if publishesCommits {
       try store.saveCommit(isPartial: step.isPartial || output.result.hasMore, output: output) {
         () throws(SQLError) in try sink.save(to: store, output: output)
@@ -97,22 +111,36 @@ final class TableView: ContinuousOperator {
     assert(sink.usedBytes == 0, "the next step would apply these changes again")
     try store.finish(step, output: output)
     for table in tables where table.store.hasScannedAll {
+      guard !isStage else {
+        // A subquery's only row, or a small table, costs little to read.
+        guard table.kind != .stage, table.store.fullyScannedRows > 100_000 else { continue }
+        connection.notes.insert(
+          "All rows of \(table.name) are read whenever a table or subquery changes that is not "
+            + "joined to it with =. If the view falls behind, use `refresh` instead.")
+        continue
+      }
       connection.notes.insert(
         "The whole table \(table.name) is read for each change of another one. To look up rows "
           + "instead, join the tables with = on their fields, without OR or json_each.")
     }
   }
 
-  private func apply(_ row: RecordRow, toInput input: Int, output: StepOutput) throws(SQLError) {
+  private func apply(
+    _ record: RecordRow, toInput input: Int, _ step: ContinuousStep, output: StepOutput
+  ) throws(SQLError) {
+    let kind = tables[input].kind
+    let isDelete = kind == .table ? record.isDelete : kind == .stage && record.isTombstone
+    let row = tables[input].gate?.admit(record, nowMilliseconds: step.nowMilliseconds) ?? record
     guard let key = row.key else {
       throw SQLError(.failed, ChangeData.explainMissingKey(in: tables[input].name))
     }
     try deferred?.remove(key: key, input: input)
     do {
-      try replace(key, with: row.isDelete ? nil : row, Self.cause(row, input), output)
+      try change(key, to: isDelete ? nil : row, Self.cause(row, input), output)
     } catch {
       guard error.isCausedByRecord,
-        try deferred?.add(row, key: key, input: input, tables[input].store.format) == true
+        try deferred?.add(isDelete ? nil : row, key: key, input: input, tables[input].store.format)
+          == true
       else { throw error }
       throw SQLError(
         error.kind,
@@ -125,13 +153,64 @@ final class TableView: ContinuousOperator {
     try deferred?.retry { row, key, input throws(SQLError) in
       guard sink.usedBytes < 2 * Self.stepBytesMax else { return false }
       do throws(SQLError) {
-        try replace(key, with: row, Self.cause(row, input), output)
+        try change(key, to: row, Self.cause(row, input), output)
         return true
       } catch {
         guard error.isCausedByRecord else { throw error }
         return false
       }
     } ?? false
+  }
+
+  /// Gives the current time to the rows whose comparisons with the clock are due to change.
+  private func runTimers(ofInput input: Int, _ step: ContinuousStep, _ output: StepOutput)
+    throws(SQLError)
+  {
+    guard let gate = tables[input].gate else { return }
+    for count in 0... {
+      guard let (due, key) = try gate.firstTimer() else { return }
+      let isDue = due <= step.nowMilliseconds
+      guard isDue, count == 0 || count < Self.timersPerStepMax && sink.usedBytes < Self.stepBytesMax
+      else {
+        output.result.nextExpiryMilliseconds = min(
+          output.result.nextExpiryMilliseconds ?? .max, due)
+        if isDue { output.result.hasMore = true }
+        return
+      }
+      try gate.setTimer(at: due, for: key.rawBytes, isSet: false)
+      guard let stored = try tables[input].store.get(key.rawBytes) else { continue }
+      defer { withExtendedLifetime((key, stored)) {} }
+      let row = gate.stamp(StateRecord.read(stored.rawBytes), step.nowMilliseconds)
+      var cause = Self.cause(row, input)
+      cause.stored = OutputRecord(key: key, value: ByteBuffer(bytes: row.value))
+      do {
+        try change(key.rawBytes, to: row, cause, output)
+      } catch {
+        guard error.isCausedByRecord else { throw error }
+        cause.message = "The row no longer follows the clock. \(error.message)"
+        output.result.rejected.append(cause)
+      }
+    }
+  }
+
+  /// Replaces a row together with its timer. Has no effect if the change causes an error.
+  private func change(
+    _ key: RawBytes, to row: RecordRow?, _ cause: RejectedRecord, _ output: StepOutput
+  ) throws(SQLError) {
+    let table = tables[cause.input]
+    let old = try table.store.get(key)
+    defer { withExtendedLifetime(old) {} }
+    var (row, timers) = (row, (old: Int64?.none, new: Int64?.none))
+    if let gate = table.gate {
+      if let old { timers.old = try gate.examine(StateRecord.read(old.rawBytes)).dueMilliseconds }
+      if let (isKept, due) = try row.map(gate.examine) {
+        (row, timers.new) = (isKept ? row : nil, due)
+      }
+    }
+    try replace(old, at: key, with: row, cause, output)
+    addedRows += (row == nil ? 0 : 1) - (old == nil ? 0 : 1)
+    if let due = timers.old { try table.gate?.setTimer(at: due, for: key, isSet: false) }
+    if let due = timers.new { try table.gate?.setTimer(at: due, for: key, isSet: true) }
   }
 
   private static func cause(_ row: RecordRow?, _ input: Int) -> RejectedRecord {
@@ -143,11 +222,10 @@ final class TableView: ContinuousOperator {
   /// Has no effect if the change causes an error.
   /// - Parameter row: Nil deletes the key.
   private func replace(
-    _ key: RawBytes, with row: RecordRow?, _ cause: RejectedRecord, _ output: StepOutput
+    _ old: ByteBuffer?, at key: RawBytes, with row: RecordRow?, _ cause: RejectedRecord,
+    _ output: StepOutput
   ) throws(SQLError) {
     let table = tables[cause.input]
-    let old = try table.store.get(key)
-    defer { withExtendedLifetime(old) {} }
     if old != nil { try collect(key, sign: -1, cause, output) }
     guard let row else {
       if old != nil { try table.store.delete(key) }

@@ -38,7 +38,7 @@ final class GroupStore {
   private var expectsNewGroup = false
 
   private let state: StateFile
-  private let bank: StateBank
+  private let scope: KeyScope
   /// Both are set if the view has or once had `keep`.
   private var keepMilliseconds: Int64?
   private var keepTimes: ContinuousDefinition.KeepTimes?
@@ -50,14 +50,17 @@ final class GroupStore {
   private var value = ByteBuffer()
 
   /// Creates a store of plain rows.
-  init(in state: StateFile) { (self.state, bank) = (state, state.bank) }
+  init(in state: StateFile, scope: KeyScope? = nil) {
+    (self.state, self.scope) = (state, scope ?? KeyScope(bank: state.bank))
+  }
 
   convenience init(
     for statement: ContinuousStatement, _ outline: ViewOutline, in state: StateFile,
     hasDistinctValues: Bool = false
   ) throws(SQLError) {
-    self.init(in: state)
+    self.init(in: state, scope: statement.keyScope)
     let keep = statement.definition.keepMilliseconds
+    assert(keep == nil && !statement.definition.publishesCommits || scope.stage == 0)
     keepTimes = statement.definition.keepTimes ?? keep.map { _ in .inline }
     keepMilliseconds = keepTimes.map { _ in keep ?? .max }
     hasHiddenGroups = !outline.having.isEmpty || statement.isOverTables
@@ -74,7 +77,7 @@ final class GroupStore {
   /// Writes the prefix of the keys under which a group's `DISTINCT` values are stored.
   func writeDistinctPrefix(of group: RawBytes, into buffer: inout ByteBuffer) {
     buffer.clear()
-    buffer.writeInteger(Keyspace.distinctValues.byte(in: bank))
+    scope.write(.distinctValues, into: &buffer)
     buffer.writeSized(group)
   }
 
@@ -97,6 +100,13 @@ final class GroupStore {
     if keepTimes == .separate { try state.get(timesKey(of: group))?.decode(readTimes) }
     if Invariants.isEnabled { checkInvariants(of: saved, isHidden: isHidden) }
     return saved
+  }
+
+  /// Returns a copy of the group's row, whether or not a top list has it.
+  func row(of group: ByteBuffer) throws(SQLError) -> ByteBuffer? {
+    try state.get(scope[rowSpace].start.followed(by: group))?.decode {
+      ByteBuffer(bytes: $0.sized())
+    }
   }
 
   private func checkInvariants(of saved: Saved, isHidden: Bool) {
@@ -179,7 +189,7 @@ final class GroupStore {
     throws(SQLError)
   {
     precondition(keepTimes == nil && !hasDistinctValues, "only a view over tables holds changes")
-    let held = KeyRange(.heldGroups, in: bank)
+    let held = scope[.heldGroups]
     let hasHeld = try !state.first(1, in: held).isEmpty
     isHolding = isPartial || hasHeld
     defer { isHolding = false }
@@ -220,11 +230,7 @@ final class GroupStore {
     if keepTimes == .separate {
       try queueOlderGroups(nowMilliseconds: step.nowMilliseconds, output: output)
     }
-    try top?.update(output: output) { group throws(SQLError) in
-      try state.get(KeyRange(.candidates, in: bank).start.followed(by: group))?.decode {
-        ByteBuffer(bytes: $0.sized())
-      }
-    }
+    try top?.update(output: output, row: row(of:))
   }
 
   /// - Parameter queued: The time of the group's entry in `Keyspace.expiry`, or nil to add one.
@@ -240,8 +246,10 @@ final class GroupStore {
   /// Gives times to the next groups that existed before `keep`. An empty cursor means that a keyspace is done.
   private func queueOlderGroups(nowMilliseconds: Int64, output: StepOutput) throws(SQLError) {
     for keyspace in [rowSpace, .hiddenGroups] {
-      let cursorKey = ByteBuffer(bytes: [Keyspace.keepTimes.byte(in: bank), keyspace.rawValue])
-      var keys = KeyRange(keyspace, in: bank)
+      let cursorKey = ByteBuffer(bytes: [
+        Keyspace.keepTimes.byte(in: scope.bank), keyspace.rawValue,
+      ])
+      var keys = scope[keyspace]
       keys.start = try state.get(cursorKey) ?? keys.start
       guard keys.start.readableBytes > 0 else { continue }
       let entries = try state.first(Self.expiriesPerStepMax, in: keys)
@@ -257,7 +265,7 @@ final class GroupStore {
   }
 
   private func timesKey(of group: RawBytes) -> ByteBuffer {
-    ByteBuffer(bytes: [Keyspace.keepTimes.byte(in: bank), 0] + group)
+    ByteBuffer(bytes: [Keyspace.keepTimes.byte(in: scope.bank), 0] + group)
   }
 
   private func expire(nowMilliseconds: Int64, output: StepOutput) throws(SQLError) {
@@ -284,7 +292,7 @@ final class GroupStore {
   }
 
   private func firstQueued() throws(SQLError) -> (Int64, ByteBuffer)? {
-    try state.first(1, in: KeyRange(.expiry, in: bank)).first?.key.dropping(first: 1).decode {
+    try state.first(1, in: scope[.expiry]).first?.key.dropping(first: 1).decode {
       ($0.ordered(), ByteBuffer(bytes: $0.rest))
     }
   }
@@ -332,14 +340,14 @@ final class GroupStore {
   /// The result of this method and the next is valid until either is called again.
   private func key(of group: RawBytes, in keyspace: Keyspace) -> RawBytes {
     key.clear()
-    key.writeInteger(keyspace.byte(in: bank))
+    scope.write(keyspace, into: &key)
     key.writeBytes(group)
     return key.rawBytes
   }
 
   private func expiryKey(of group: RawBytes, at milliseconds: Int64) -> RawBytes {
     key.clear()
-    key.writeInteger(Keyspace.expiry.byte(in: bank))
+    scope.write(.expiry, into: &key)
     key.writeOrdered(milliseconds)
     key.writeBytes(group)
     return key.rawBytes

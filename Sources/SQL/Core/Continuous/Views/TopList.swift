@@ -26,6 +26,8 @@ final class TopList {
   private let order: [(name: [UInt8], term: ViewOutline.SortTerm)]
   /// False if no row is ever removed, so that one which has left the list cannot return.
   private let keepsDisplaced: Bool
+  /// The column that has each row's position in its list.
+  private let numberColumn: [UInt8]?
   private let state: StateFile
   private let connection: SQLConnection
   private let prefix: ByteBuffer
@@ -59,8 +61,9 @@ final class TopList {
       limit, per.map { Array($0.utf8) }, keepsDisplaced, state
     )
     connection = statement.connection
-    prefix = KeyRange(.ranking, in: state.bank).start
-    rows = GroupStore(in: state)
+    prefix = statement.keyScope[.ranking].start
+    rows = GroupStore(in: state, scope: statement.keyScope)
+    numberColumn = statement.stage?.numberColumn.map { Array($0.utf8) }
   }
 
   private static func column(of term: ViewOutline.SortTerm, in view: ViewOutline) throws(SQLError)
@@ -100,10 +103,42 @@ final class TopList {
     for key in Array(left.subtracting(entered)).sortedByKey(\.self) {
       try rows.setRow(ByteBuffer(), of: key, output: output)
     }
-    for key in Array(entered).sortedByKey(\.self) {
-      guard let row = try row(key) else { throw state.connection.markCorrupt() }
-      try rows.setRow(row, of: key, output: output)
+    guard let numberColumn else {
+      for key in Array(entered).sortedByKey(\.self) {
+        guard let row = try row(key) else { throw state.connection.markCorrupt() }
+        try rows.setRow(row, of: key, output: output)
+      }
+      return
     }
+    for list in Array(changes.keys).sortedByKey(\.self) {
+      for (index, key) in try listedKeys(of: list).enumerated() {
+        guard let row = try entered.contains(key) ? row(key) : rows.row(of: key) else {
+          throw state.connection.markCorrupt()
+        }
+        try rows.setRow(Self.setting(numberColumn, to: index + 1, in: row), of: key, output: output)
+      }
+    }
+  }
+
+  private func listedKeys(of list: ByteBuffer) throws(SQLError) -> [ByteBuffer] {
+    let range = KeyRange(prefix: key(list, .listed))
+    defer { withExtendedLifetime(range) {} }
+    var keys: [ByteBuffer] = []
+    try state.scan(from: range.start.rawBytes, to: range.end.rawBytes) { entry in
+      keys.append(ByteBuffer(bytes: entry.value))
+      return true
+    }
+    return keys.reversed()
+  }
+
+  private static func setting(_ name: [UInt8], to number: Int, in row: ByteBuffer) -> ByteBuffer {
+    var result = ByteBuffer()
+    row.withUnsafeReadableBytes { bytes in
+      result.writeObject(bytes) { member in
+        member.elementsEqual(name) ? .replace("\(number)") : .keep
+      }
+    }
+    return result
   }
 
   private func apply(

@@ -33,15 +33,17 @@ struct ViewOutline {
     original = statement.compiled.text
     columns = RowEncoder(statement.compiled).columns
     text = SQLText(String(decoding: original.rewritten, as: UTF8.self), in: .statement)
-    // These come first, because their advice is more specific than that about the subquery that follows them.
-    for index in tokens.indices
-    where ["union", "except", "intersect"].contains(tokens[index].syntax) {
-      throw error(
-        "A view cannot use \(tokens[index].text.uppercased()). Create one view for each SELECT, "
-          + "and combine them in the statement that reads them.", at: index)
-    }
     for index in tokens.indices {
-      if let problem = problem(at: index) { throw error(problem, at: index) }
+      // The planner leaves only the subqueries that depend on nothing but the current row.
+      if statement.stage == nil, needsStages(at: index) {
+        throw error("This part of the statement cannot be kept up to date in one stage.", at: index)
+      }
+      if tokens[index].syntax == "collate",
+        [.result, .groupBy, .having].contains(outline.contexts[index].clause)
+      {
+        throw error(
+          "A view can use COLLATE only in WHERE and ON. To ignore case, use lower().", at: index)
+      }
     }
     split()
     guard statement.kind == .view, !statement.isOverTables else { return }
@@ -62,7 +64,11 @@ struct ViewOutline {
   }
 
   var aggregates: Bool {
-    !groupTerms.isEmpty || tokens.indices.contains(where: outline.isAggregateCall)
+    !groupTerms.isEmpty || hasAggregateCall
+  }
+
+  private var hasAggregateCall: Bool {
+    tokens.indices.contains { outline.contexts[$0].scope == 0 && outline.isAggregateCall($0) }
   }
 
   /// Returns the position of the result that a term of `ORDER BY` numbers, names or repeats.
@@ -106,7 +112,7 @@ struct ViewOutline {
     return tokens[last].isName && tokens[last].text == "_key"
       && outline.startOfName(last) == groupTerms[0].lowerBound
       && outline.scopes[0].tables.count == 1 && !outline.scopes[0].hasOtherSources
-      && !tokens.indices.contains(where: outline.isAggregateCall)
+      && !hasAggregateCall
   }
 
   /// Returns an error whose position refers to the user's text.
@@ -116,23 +122,15 @@ struct ViewOutline {
       at: original.token(atRewrittenOffset: tokens[index].range.lowerBound))
   }
 
-  private func problem(at index: Int) -> String? {
-    let whenReading = "in the statement that reads the view"
+  private func needsStages(at index: Int) -> Bool {
     switch tokens[index].syntax {
-    case "with" where index == 0, "select" where index > 0, "values":
-      return
-        "A view cannot contain a subquery or WITH. Use a `latest` join or json_each() in FROM, "
-        + "or make the subquery a view or query of its own."
-    case "distinct" where index == 1:
-      return "A view cannot use SELECT DISTINCT. List the columns in GROUP BY instead."
-    case "over" where outline.syntax(at: index - 1) == ")" && startsWindow(index + 1),
-      "window" where outline.syntax(at: index + 2) == "as" && outline.syntax(at: index + 3) == "(":
-      return
-        "A view cannot use window functions. Use them \(whenReading), or in a query with a "
-        + "`window`. For the top rows of each group, use ORDER BY, LIMIT and `per`."
-    case "collate" where [.result, .groupBy, .having].contains(outline.contexts[index].clause):
-      return "A view can use COLLATE only in WHERE and ON. To ignore case, use lower()."
-    default: return nil
+    case "union", "except", "intersect", "values": true
+    case "with": index == 0
+    case "select": index > 0
+    case "distinct": index == 1
+    case "over": outline.syntax(at: index - 1) == ")" && startsWindow(index + 1)
+    case "window": outline.syntax(at: index + 2) == "as" && outline.syntax(at: index + 3) == "("
+    default: false
     }
   }
 

@@ -1,0 +1,185 @@
+// Turns the blocks of a statement into the definitions of its stages, and decides what each stage stores.
+import Wire
+
+/// What a stage needs besides its definition.
+struct StageOptions {
+  /// Separates the stage's keys in the state file. The last stage has 0, and so the layout of a view without stages.
+  var number: UInt8 = 0
+  /// The number of the stage's first input among the stored inputs of all stages.
+  var firstInput = 0
+  /// The rules for the inputs that the stage stores, by their names.
+  var inputs: [String: InputGate.Rules] = [:]
+  var auxiliaryAliases: Set<String> = []
+  var fieldKinds: [String: ValueKind] = [:]
+  /// See `Block.numberColumn`.
+  var numberColumn: String?
+  /// Whether `*` can have members that the planner has added.
+  var removesHiddenMembers = false
+}
+
+struct StageDefinition {
+  var definition: ContinuousDefinition
+  var options: StageOptions
+  /// The name by which later stages read the result. It is nil for the last stage.
+  var output: String?
+  /// The position among the stages that have this output, if there are several.
+  var arm: Int?
+  /// Whether the output is a table, and not a sequence of records.
+  var hasKeys = true
+}
+
+struct StageBuilder {
+  private static let stagesMax = 64
+  /// The inputs of all stages share one byte of the keys.
+  private static let inputsMax = 250
+
+  /// Each stage follows those that it reads.
+  private(set) var stages: [StageDefinition] = []
+  /// The plain streams whose records the view keeps for good.
+  private(set) var storedStreams: Set<String> = []
+  private(set) var readsClock = false
+  private let planner: StagePlanner
+  private let view: ContinuousDefinition
+  private var built: Set<ObjectIdentifier> = []
+  private var inputCount = 0
+
+  init(_ planner: StagePlanner, of view: ContinuousDefinition) throws(SQLError) {
+    (self.planner, self.view) = (planner, view)
+    try add(planner.plan(), output: nil, arm: nil)
+  }
+
+  /// Whether the block reads one plain stream, record by record, so that it need not store it.
+  private func readsOneStream(_ block: Block) -> Bool {
+    let read = block.items.filter { $0.relation != nil && $0.relation?.input?.role != .latest }
+    return read.count == 1 && read[0] === block.items[0] && read[0].clockGaps.isEmpty
+      && read[0].relation.map(isAppendOnly) == true
+  }
+
+  private func isAppendOnly(_ relation: Relation) -> Bool {
+    relation.input.map { !$0.isTable }
+      ?? relation.blocks.allSatisfy { $0.isPlain && readsOneStream($0) }
+  }
+
+  private mutating func add(_ block: Block, output: Relation?, arm: Int?) throws(SQLError) {
+    var relations: [Relation] = []
+    for case let relation? in block.items.map(\.relation)
+    where !relations.contains(where: { $0 === relation }) {
+      relations.append(relation)
+      guard built.insert(ObjectIdentifier(relation)).inserted else { continue }
+      for (index, inner) in relation.blocks.enumerated() {
+        try add(inner, output: relation, arm: relation.blocks.count > 1 ? index : nil)
+      }
+    }
+    guard stages.count < Self.stagesMax, inputCount + relations.count <= Self.inputsMax else {
+      throw planner.refusal("more than \(Self.stagesMax) subqueries", at: 0)
+    }
+    var definition = ContinuousDefinition(kind: .view, sql: block.sql)
+    guard StageText.aliases(in: definition.sql).isSubset(of: block.items.map(\.alias)) else {
+      throw planner.refusal("a subquery that uses the outer row outside its own WHERE", at: 0)
+    }
+    definition.parameters = planner.parameters
+    definition.per = block.per
+    definition.statementNumber = view.statementNumber
+    definition.joins = view.joins.filter { join in relations.contains { $0.name == join.table } }
+    definition.declaredTables = relations.map { .init(name: $0.name, columns: $0.declaredColumns) }
+    var stage = StageDefinition(
+      definition: definition, options: .init(), output: output?.name, arm: arm)
+    stage.options.number = output == nil ? 0 : UInt8(stages.count + 1)
+    stage.options.firstInput = inputCount
+    stage.options.numberColumn = block.numberColumn
+    stage.options.auxiliaryAliases = Set(block.items.filter(\.isAuxiliary).map(\.alias))
+    stage.options.removesHiddenMembers =
+      output == nil && block.columns.contains { $0.star?.relation?.blocks.isEmpty == false }
+    for relation in relations { stage.options.fieldKinds.merge(relation.kinds) { $1 } }
+    inputCount += relations.count
+    try chooseStorage(of: &stage, block, relations)
+    if output == nil { try finishLast(&stage) }
+    stages.append(stage)
+  }
+
+  private mutating func chooseStorage(
+    of stage: inout StageDefinition, _ block: Block, _ relations: [Relation]
+  ) throws(SQLError) {
+    let passesOn = block.isPlain && stage.output != nil
+    let tables = relations.filter { $0.input?.isTable == true }.map(\.name)
+    let mapsTable = block.items.count == 1 && tables.count == 1 && block.items[0].clockGaps.isEmpty
+    if readsOneStream(block) && (passesOn || !block.isPlain) || mapsTable && passesOn {
+      stage.definition.tables = tables
+      if passesOn { (stage.definition.kind, stage.hasKeys) = (.query, mapsTable) }
+      return
+    }
+    if let lookup = stage.definition.joins.first {
+      throw SQLError(
+        .invalid,
+        "This statement must follow the changes of \(lookup.table). Move it from `join` to `tables`."
+      )
+    }
+    stage.definition.tables = relations.map(\.name)
+    for relation in relations {
+      var rules = InputGate.Rules(
+        kind: isAppendOnly(relation) ? .stream : relation.input == nil ? .stage : .table)
+      for item in block.items where item.relation === relation {
+        rules.uses.append(use(of: item, in: block))
+      }
+      readsClock = readsClock || rules.readsClock
+      if rules.kind == .stream, rules.uses.contains(where: { $0.timeFilter == "1" }) {
+        storedStreams.formUnion(streams(behind: relation))
+      }
+      stage.definition.sql = try adapt(stage.definition.sql, to: rules)
+      for index in rules.uses.indices {
+        rules.uses[index].filter = try adapt(rules.uses[index].filter, to: rules)
+        rules.uses[index].timeFilter = try adapt(rules.uses[index].timeFilter, to: rules)
+      }
+      stage.options.inputs[relation.name] = rules
+    }
+  }
+
+  private func streams(behind relation: Relation) -> [String] {
+    relation.input.map { [$0.table] }
+      ?? relation.blocks.compactMap { $0.items[0].relation }.flatMap(streams(behind:))
+  }
+
+  private func use(of item: Block.Item, in block: Block) -> InputGate.Use {
+    let own = (item.outerConditions ?? block.conditions).map(\.sql).filter {
+      StageText.aliases(in: $0) == [item.alias]
+    }
+    let clock = InputGate.clock(of: item.alias)
+    return InputGate.Use(
+      alias: item.alias, table: item.sql, filter: StageText.all(own.filter { !$0.contains(clock) }),
+      timeFilter: StageText.all(own.filter { $0.contains(clock) }), gaps: item.clockGaps)
+  }
+
+  /// A stored record of a stream has its position as `_key`, and the gate adds to the headers.
+  private func adapt(_ sql: String, to rules: InputGate.Rules) throws(SQLError) -> String {
+    guard rules.kind == .stream || rules.readsClock else { return sql }
+    var text = SQLText(sql, in: .statement)
+    let tokens = text.tokens
+    for index in tokens.indices.dropFirst(2)
+    where tokens[index - 1].syntax == "."
+      && rules.uses.contains(where: { $0.alias == tokens[index - 2].syntax })
+    {
+      if tokens[index].syntax == "_key", rules.kind == .stream {
+        text.replace(index - 2, with: InputGate.originalKey(of: tokens[index - 2].text))
+        for unused in [index - 1, index] { text.replace(unused, with: "") }
+      }
+      if tokens[index].syntax == "_headers", !text.outline.syntax(at: index + 1).hasPrefix("->") {
+        throw planner.refusal(
+          "_headers as a whole, unlike _headers->>'name', in this statement", at: 0)
+      }
+    }
+    return String(decoding: text.rewritten, as: UTF8.self)
+  }
+
+  private func finishLast(_ stage: inout StageDefinition) throws(SQLError) {
+    stage.definition.publishesCommits = view.publishesCommits
+    guard stage.options.inputs.isEmpty else {
+      guard view.keepMilliseconds != nil else { return }
+      throw SQLError(
+        .invalid,
+        "`keep` applies only to groups of the records of one stream. To drop old records from this "
+          + "view, add a condition such as _time > now() - ms('30d').")
+    }
+    stage.definition.keepMilliseconds = view.keepMilliseconds
+    stage.definition.keepTimes = view.keepTimes
+  }
+}

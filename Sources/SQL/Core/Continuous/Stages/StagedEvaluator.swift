@@ -1,0 +1,288 @@
+// Evaluates the steps of a view with stages. A step passes its records through all stages, so they commit together.
+import NIOCore
+import Wire
+
+final class StagedEvaluator: StepEvaluator {
+  private struct Stage {
+    let evaluator: StatementEvaluator
+    let definition: StageDefinition
+    /// For each input of the stage, its position among the view's inputs. It is nil for the result of a stage.
+    let inputs: [Int?]
+  }
+
+  /// The stored counts of a stage.
+  private struct Counts: Equatable {
+    var rows: Int64 = 0
+    var inputRows: Int64 = 0
+    /// The number of records that a stage without keys has produced, which gives them their keys and offsets.
+    var records: Int64 = 0
+  }
+
+  private static let stepTarget = Duration.milliseconds(500)
+
+  let plan: ContinuousPlan
+  let bank: StateBank
+  private let statement: ContinuousStatement
+  private let state: StateFile
+  private var stages: [Stage] = []
+  private let planHash: Int64
+  /// A stage cannot stop after some of its input, so a step takes only as many records as have been quick.
+  private var recordsPerStep = 1024
+
+  init(
+    _ statement: ContinuousStatement, _ builder: StageBuilder, warnings: [String],
+    in state: StateFile
+  )
+    throws(SQLError)
+  {
+    (self.statement, self.state) = (statement, state)
+    bank = StateBank(ofStatement: statement.definition.statementNumber)
+    for stage in builder.stages {
+      do throws(SQLError) {
+        let compiled = try ContinuousStatement(stage.definition, as: .stage(stage.options))
+        let inputs = compiled.inputs.map { input in
+          statement.inputs.firstIndex { $0.table == input.table }
+        }
+        stages.append(
+          Stage(
+            evaluator: try StatementEvaluator(compiled, in: state), definition: stage,
+            inputs: inputs))
+      } catch {
+        throw SQLError(error.kind, Self.readable(error.message, removesAliases: true))
+      }
+    }
+    var plan = statement.makePlan()
+    plan.stages = builder.stages.map { stage in
+      Self.readable(
+        stage.output.map { "\($0.sqlQuoted) AS (\(stage.definition.sql))" } ?? stage.definition.sql)
+    }
+    plan.readsClock = builder.readsClock
+    plan.hasTopList = stages.last?.evaluator.plan.hasTopList == true
+    plan.keyColumn = stages.last?.evaluator.plan.keyColumn
+    plan.warnings += warnings + builder.storedStreams.ordered().map(Self.warning(aboutStoring:))
+    self.plan = plan
+    var texts = ByteBuffer()
+    for stage in builder.stages { texts.writeString(stage.definition.sql) }
+    planHash = Int64(bitPattern: texts.withUnsafeReadableBytes { KeyHash.xxh64($0) } | 1)
+  }
+
+  private static func warning(aboutStoring stream: String) -> String {
+    "The view stores the records of \(stream) for good, so its state grows with that stream. If they "
+      + "are updates of rows, list \(stream) in `tables`. Otherwise add a condition such as "
+      + "_time > now() - ms('30d')."
+  }
+
+  private static func readable(_ text: String, removesAliases: Bool = false) -> String {
+    var text = text.replacing(StageText.hidden, with: "#")
+    for alias in removesAliases ? StageText.aliases(in: text) : [] {
+      text.replace(alias + ".", with: "")
+    }
+    return text
+  }
+
+  func stageRows() throws(SQLError) -> [Int] {
+    try stages.indices.map { index throws(SQLError) in
+      let counts = try counts(of: index)
+      return Int(counts.rows + counts.inputRows)
+    }
+  }
+
+  func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration) throws(SQLError)
+    -> StepResult
+  {
+    state.bank = bank
+    try checkPlan()
+    let start = Deadline.nowNanoseconds
+    var (taken, result) = take(from: step)
+    let isLimited = result.hasMore
+    var outputs: [String: [ScanBatch]] = [:]
+    for (index, stage) in stages.enumerated() {
+      var part = taken
+      part.isPartial = step.isPartial || result.hasMore
+      if result.hasMore { part.expiryMilliseconds = .min }
+      // The results of subqueries come first, so that new rows are joined only once.
+      part.batches = []
+      for (position, input) in stage.evaluator.plan.inputs.enumerated()
+      where stage.inputs[position] == nil {
+        part.batches += (outputs[input.table] ?? []).map { .init(input: position, records: $0) }
+      }
+      for batch in taken.batches where !batch.records.range.isEmpty {
+        guard let position = stage.inputs.firstIndex(of: batch.input) else { continue }
+        part.batches.append(.init(input: position, records: batch.records))
+      }
+      let before = try counts(of: index)
+      var counts = before
+      let rows = try counting(&counts, of: stage) { () throws(SQLError) in
+        // Only the rows of the last stage become records.
+        try run(
+          stage, part, into: &result, stage.definition.output == nil ? recordBytesMax : 16 << 20,
+          timeLimit)
+      }
+      if let name = stage.definition.output {
+        outputs[name, default: []] += batches(of: rows, from: stage.definition, &counts, step)
+      } else {
+        result.output = rows
+      }
+      if counts != before { try save(counts, of: index) }
+    }
+    taken.batches = step.batches
+    ChangeData.check(taken, of: statement)
+    result.fields.merge(statement.compiled.takeObservations())
+    result.fields.notes = Set(result.fields.notes.map { Self.readable($0, removesAliases: true) })
+    let (elapsed, target) = (
+      Deadline.nowNanoseconds - start, min(Self.stepTarget, timeLimit / 16).nanoseconds
+    )
+    let bytes = result.output.reduce(0) { $0 + $1.value.readableBytes }
+    if elapsed > 2 * target || bytes > StepResult.outputBytesTarget {
+      recordsPerStep = max(recordsPerStep / 2, 16)
+    } else if isLimited, elapsed < target {
+      recordsPerStep = min(recordsPerStep * 2, RowBuffer.rowsMax)
+    }
+    return result
+  }
+
+  /// Returns the part of a step that fits, and a result with its progress.
+  private func take(from step: ContinuousStep) -> (ContinuousStep, StepResult) {
+    var (taken, result, room) = (step, StepResult(), recordsPerStep)
+    taken.skipsFailedWindow = false
+    for (index, batch) in step.batches.enumerated() {
+      let range = batch.records.range
+      var end = range.upperBound
+      if statement.inputs[batch.input].role != .latest {
+        end = min(end, range.lowerBound + room)
+        room -= end.distance(from: range.lowerBound)
+      }
+      taken.batches[index].records.range = range.lowerBound..<end
+      result.progress.append(.init(end: end))
+      if end < range.upperBound { result.hasMore = true }
+    }
+    return (taken, result)
+  }
+
+  /// Runs a stage until it has taken in all of its batches, and returns its output.
+  private func run(
+    _ stage: Stage, _ step: ContinuousStep, into total: inout StepResult, _ recordBytesMax: Int,
+    _ timeLimit: Duration
+  ) throws(SQLError) -> [OutputRecord] {
+    var (rest, rows, rounds) = (step, [OutputRecord](), 0)
+    var deadline = Deadline.cpuTime(timeLimit)
+    while true {
+      let result = try stage.evaluator.run(
+        rest, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
+      (rows, rounds) = (rows + result.output, rounds + 1)
+      total.fields.merge(result.fields)
+      for rejection in result.rejected { report(rejection, of: stage, in: step, to: &total) }
+      for (index, progress) in result.progress.enumerated() {
+        rest.batches[index].records.range =
+          progress.end..<rest.batches[index].records.range.upperBound
+      }
+      rest.batches.removeAll { $0.records.range.isEmpty }
+      guard rest.batches.isEmpty else {
+        if deadline.hasPassed() { throw .stepTimeout(timeLimit) }
+        continue
+      }
+      total.hasMore = total.hasMore || result.hasMore
+      total.nextExpiryMilliseconds =
+        [total.nextExpiryMilliseconds, result.nextExpiryMilliseconds].compactMap { $0 }.min()
+      guard rounds > 1, stage.definition.hasKeys else { return rows }
+      var keys: Set<ByteBuffer> = []
+      return rows.reversed().filter { keys.insert($0.key ?? ByteBuffer()).inserted }.reversed()
+    }
+  }
+
+  private func report(
+    _ rejection: RejectedRecord, of stage: Stage, in step: ContinuousStep,
+    to total: inout StepResult
+  ) {
+    var rejection = rejection
+    rejection.message = Self.readable(rejection.message, removesAliases: true)
+    if let input = stage.inputs[rejection.input] {
+      rejection.input = input
+      return total.rejected.append(rejection)
+    }
+    let name = stage.evaluator.plan.inputs[rejection.input].table
+    for batch in step.batches
+    where batch.input == rejection.input && batch.records.range.contains(rejection.offset) {
+      batch.records.chunk.forEachRecord(from: rejection.offset) { record in
+        rejection.stored = OutputRecord(
+          key: record.key.map { ByteBuffer(bytes: $0) }, value: ByteBuffer(bytes: record.value))
+        return false
+      }
+    }
+    rejection.stored =
+      rejection.stored ?? OutputRecord(key: nil, value: ByteBuffer(staticString: "null"))
+    rejection.message = "A row of \(name) was rejected. \(rejection.message)"
+    (rejection.input, rejection.shard, rejection.offset) = (0, 0, .zero)
+    total.rejected.append(rejection)
+  }
+
+  /// Turns the output of a stage into the input of later ones. The arms of a union become its shards.
+  private func batches(
+    of rows: [OutputRecord], from stage: StageDefinition, _ counts: inout Counts,
+    _ step: ContinuousStep
+  ) -> [ScanBatch] {
+    var batches: [ScanBatch] = []
+    var (pending, bytes, offset) = ([OutputRecord](), 0, Offset(UInt64(counts.records)))
+    for (index, var row) in rows.enumerated() {
+      if !stage.hasKeys { row.key = ByteBuffer(string: "\(counts.records + Int64(index))") }
+      if let arm = stage.arm, let key = row.key {
+        var pair = ByteBuffer(string: "[\(arm),")
+        key.withUnsafeReadableBytes { JSONText.writeEscapedString($0, into: &pair) }
+        pair.writeASCII("]")
+        row.key = pair
+      }
+      pending.append(row)
+      bytes += row.value.readableBytes + (row.key?.readableBytes ?? 0)
+      guard index == rows.count - 1 || pending.count == 4096 || bytes > 1 << 20,
+        var batch = ScanBatch(
+          rows: pending, startingAt: offset, time: .init(milliseconds: step.nowMilliseconds))
+      else { continue }
+      batch.shard = stage.arm ?? 0
+      batches.append(batch)
+      (pending, bytes, offset) = ([], 0, batch.range.upperBound)
+    }
+    if !stage.hasKeys { counts.records += Int64(rows.count) }
+    return batches
+  }
+
+  // MARK: Counts
+
+  /// Runs `body`, and counts the rows that it stores. Only those of the last stage count as rows of the view.
+  private func counting(
+    _ counts: inout Counts, of stage: Stage, _ body: () throws(SQLError) -> [OutputRecord]
+  ) throws(SQLError) -> [OutputRecord] {
+    let viewRows = state.rowCount
+    let rows = try body()
+    if stage.definition.definition.kind == .view { counts.rows += Int64(state.rowCount - viewRows) }
+    counts.inputRows += Int64(stage.evaluator.takeAddedInputRows())
+    if stage.definition.output != nil { state.rowCount = viewRows }
+    return rows
+  }
+
+  private func key(_ index: Int?) -> ByteBuffer {
+    KeyRange(.stageCounts, in: bank).start.followed(
+      by: ByteBuffer(bytes: index.map { [UInt8($0)] } ?? []))
+  }
+
+  private func counts(of index: Int) throws(SQLError) -> Counts {
+    try state.get(key(index))?.decode {
+      Counts(rows: $0.signed(), inputRows: $0.signed(), records: $0.signed())
+    } ?? Counts()
+  }
+
+  private func save(_ counts: Counts, of index: Int) throws(SQLError) {
+    var value = ByteBuffer()
+    for number in [counts.rows, counts.inputRows, counts.records] { value.writeSigned(number) }
+    try state.put(key(index), value)
+  }
+
+  private func checkPlan() throws(SQLError) {
+    let stored = try state.number(at: key(nil))
+    if stored == 0 { return try state.put(key(nil), number: planHash) }
+    guard stored != planHash else { return }
+    throw SQLError(
+      .failed,
+      "The state of the view was built with other stages than this version plans. Run the version "
+        + "that created the view, or reset the view.")
+  }
+}
