@@ -10,6 +10,8 @@ final class Block {
     var scale: Int?
     /// The type to which a comparison converts the other operand.
     var affinity: String?
+    /// Whether a comparison with `_key` converts the value to text, which it never does to a field.
+    var isComputed = false
 
     var isTime: Bool { [.instant, .duration, .timeText].contains(kind) }
   }

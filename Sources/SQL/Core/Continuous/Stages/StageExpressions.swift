@@ -61,6 +61,8 @@ extension SelectScope {
     -> String
   {
     let starts = Dictionary(parts.map { ($0.range.lowerBound, $0) }) { first, _ in first }
+    let compares = expression.isComparison || [.between, .membership].contains(expression.kind)
+    let convertsOperands = compares && parts.contains { planner.type(of: $0).affinity != nil }
     var (text, index) = ("", expression.range.lowerBound)
     while index <= expression.range.upperBound {
       let isCall =
@@ -68,7 +70,10 @@ extension SelectScope {
       let isTight = isCall || text.isEmpty || text.hasSuffix("(")
       if !isTight, ![")", ","].contains(tokens[index].syntax) { text += " " }
       if let part = starts[index] {
-        text += try sql(part)
+        // A value that a stage has computed is now a field, which only the plus lets SQLite convert.
+        let isStored = [.column, .subquery].contains(part.withoutParentheses.kind)
+        let needsPlus = convertsOperands && isStored && planner.type(of: part).isComputed
+        text += (needsPlus ? "+" : "") + (try sql(part))
         index = part.range.upperBound + 1
         continue
       }

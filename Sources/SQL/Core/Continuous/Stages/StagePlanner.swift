@@ -340,6 +340,7 @@ final class StagePlanner {
     if let number = syntax.decimals?[expression], number.isDecimal { type.scale = number.scale }
     let origin = names.origin(of: expression)
     if case .column(_, "_key") = origin { type.affinity = "TEXT" }
+    type.isComputed = origin.expression.map { $0.kind != .cast } ?? false
     if let cast = origin.expression, cast.kind == .cast {
       type.affinity = syntax.text.source(of: cast.token..<cast.range.upperBound)
     }

@@ -14,7 +14,7 @@ final class StagedEvaluator: StepEvaluator {
   private struct Counts: Equatable {
     var rows: Int64 = 0
     var inputRows: Int64 = 0
-    /// The number of records that a stage without keys has produced, which gives them their keys and offsets.
+    /// The number of records that the stage has passed on, which gives them their offsets and any missing keys.
     var records: Int64 = 0
   }
 
@@ -143,15 +143,14 @@ final class StagedEvaluator: StepEvaluator {
 
   /// Returns the part of a step that fits, and a result with its progress.
   private func take(from step: ContinuousStep) -> (ContinuousStep, StepResult) {
-    var (taken, result, room) = (step, StepResult(), recordsPerStep)
+    var (taken, result) = (step, StepResult())
     taken.skipsFailedWindow = false
+    // The inputs advance together, so that a subquery has its first rows before many rows depend on it.
+    let share = max(1, recordsPerStep / max(1, step.batches.count))
     for (index, batch) in step.batches.enumerated() {
       let range = batch.records.range
-      var end = range.upperBound
-      if statement.inputs[batch.input].role != .latest {
-        end = min(end, range.lowerBound + room)
-        room -= end.distance(from: range.lowerBound)
-      }
+      let isLookup = statement.inputs[batch.input].role == .latest
+      let end = isLookup ? range.upperBound : min(range.upperBound, range.lowerBound + share)
       taken.batches[index].records.range = range.lowerBound..<end
       result.progress.append(.init(end: end))
       if end < range.upperBound { result.hasMore = true }
@@ -241,7 +240,7 @@ final class StagedEvaluator: StepEvaluator {
       batches.append(batch)
       (pending, bytes, offset) = ([], 0, batch.range.upperBound)
     }
-    if !stage.hasKeys { counts.records += Int64(rows.count) }
+    counts.records += Int64(rows.count)
     return batches
   }
 

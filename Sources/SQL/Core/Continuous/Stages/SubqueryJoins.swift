@@ -119,6 +119,8 @@ extension SelectScope {
     let isConverting =
       [.instant, .timeText].contains(outer.type.kind) && inner.type.kind == .unknown
       || outer.type.affinity != nil && outer.type.kind.isNumeric && !inner.type.kind.isNumeric
+      || outer.type.affinity != nil && outer.type.kind.isText && inner.type.isComputed
+        && !inner.type.kind.isText
     guard !isConverting else {
       throw planner.refusal(
         "a comparison that converts the values of a subquery, unless the subquery does so itself,",
@@ -127,7 +129,8 @@ extension SelectScope {
     let name = planner.newName("key")
     subquery.block.columns.append(
       .init(name: name, sql: inner.sql, type: inner.type, role: .hidden))
-    subquery.keys.append((name, Self.operand(outer.sql)))
+    let isConverted = inner.type.affinity != nil && outer.type.isComputed
+    subquery.keys.append((name, isConverted ? "(+(\(outer.sql)))" : Self.operand(outer.sql)))
   }
 
   /// Moves the conditions that name the outer row out of the block, which is then evaluated for all outer rows at once.
