@@ -51,6 +51,10 @@ final class Block {
     /// Whether the item stands for a subquery and has at most one match, so that it is not part of a row's key.
     var isAuxiliary = false
     var clockGaps: [InputGate.Gap] = []
+    var thresholds: [(comparison: InputGate.Threshold, source: Relation)] = []
+
+    /// Whether the result of a condition can change while the row stays the same.
+    var hasMovingBounds: Bool { !clockGaps.isEmpty || !thresholds.isEmpty }
 
     init(alias: String, relation: Relation?) { (self.alias, self.relation) = (alias, relation) }
 
@@ -73,6 +77,13 @@ final class Block {
   /// Whether the block has one result row for each joined row, so that it can be merged into the one that reads it.
   var isPlain: Bool { terms == nil && limit == nil }
   var hasStar: Bool { columns.contains { $0.star != nil } }
+
+  /// Whether the block reads one plain stream, record by record, so that it need not store it.
+  var readsOneStream: Bool {
+    let read = items.filter { $0.relation != nil && $0.relation?.input?.role != .latest }
+    return read.count == 1 && read[0] === items[0] && !read[0].hasMovingBounds
+      && read[0].relation?.isAppendOnly == true
+  }
 
   func group(by expressions: [String]) {
     // SQLite would take a constant for the position of a column.
@@ -131,6 +142,10 @@ final class Relation {
   init(name: String) { self.name = name }
 
   var hasStar: Bool { blocks.first?.hasStar ?? true }
+  /// Call it only when the blocks are complete.
+  var isAppendOnly: Bool {
+    input.map { !$0.isTable } ?? blocks.allSatisfy { $0.isPlain && $0.readsOneStream }
+  }
 }
 
 enum StageText {
@@ -147,6 +162,14 @@ enum StageText {
       aliases.insert(name.text)
     }
     return aliases
+  }
+
+  static func renaming(_ alias: String, to other: String, in sql: String) -> String {
+    var text = SQLText(sql, in: .statement)
+    for (index, token) in text.tokens.enumerated() where token.syntax == alias {
+      text.replace(index, with: other)
+    }
+    return String(decoding: text.rewritten, as: UTF8.self)
   }
 
   static func all(_ conditions: [String]) -> String {

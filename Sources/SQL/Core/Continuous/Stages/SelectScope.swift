@@ -72,6 +72,16 @@ final class SelectScope {
     return distinct
   }
 
+  /// Plans an expression that names no row, as a stage with one row.
+  func relation(computing expression: Expression, as name: String) throws(SQLError) -> Relation {
+    let (outerBlock, outerGroups) = (block, groups)
+    (block, groups) = (Block(), nil)
+    defer { (block, groups) = (outerBlock, outerGroups) }
+    let text = try sql(expression)
+    block.columns = [.init(name: name, sql: text)]
+    return planner.relation(of: [block])
+  }
+
   // MARK: Sources
 
   private func add(_ source: Source) throws(SQLError) {
@@ -127,7 +137,7 @@ final class SelectScope {
   private func merge(_ inner: Block, as source: Source) throws(SQLError) -> Bool {
     // Only an unchanged column becomes NULL by itself if an outer join finds no row.
     let canBeOptional =
-      inner.items.count == 1 && inner.items[0].clockGaps.isEmpty
+      inner.items.count == 1 && !inner.items[0].hasMovingBounds
       && inner.columns.allSatisfy { StageText.isColumn($0.sql) }
       && !inner.conditions.contains { $0.sql.contains(Self.localSubqueryStart) }
     guard inner.isPlain, !source.isOptional || canBeOptional else { return false }

@@ -48,16 +48,11 @@ struct StageBuilder {
     try add(planner.plan(), output: nil, arm: nil)
   }
 
-  /// Whether the block reads one plain stream, record by record, so that it need not store it.
-  private func readsOneStream(_ block: Block) -> Bool {
-    let read = block.items.filter { $0.relation != nil && $0.relation?.input?.role != .latest }
-    return read.count == 1 && read[0] === block.items[0] && read[0].clockGaps.isEmpty
-      && read[0].relation.map(isAppendOnly) == true
-  }
-
-  private func isAppendOnly(_ relation: Relation) -> Bool {
-    relation.input.map { !$0.isTable }
-      ?? relation.blocks.allSatisfy { $0.isPlain && readsOneStream($0) }
+  private mutating func build(_ relation: Relation) throws(SQLError) {
+    guard built.insert(ObjectIdentifier(relation)).inserted else { return }
+    for (index, block) in relation.blocks.enumerated() {
+      try add(block, output: relation, arm: relation.blocks.count > 1 ? index : nil)
+    }
   }
 
   private mutating func add(_ block: Block, output: Relation?, arm: Int?) throws(SQLError) {
@@ -65,11 +60,9 @@ struct StageBuilder {
     for case let relation? in block.items.map(\.relation)
     where !relations.contains(where: { $0 === relation }) {
       relations.append(relation)
-      guard built.insert(ObjectIdentifier(relation)).inserted else { continue }
-      for (index, inner) in relation.blocks.enumerated() {
-        try add(inner, output: relation, arm: relation.blocks.count > 1 ? index : nil)
-      }
+      try build(relation)
     }
+    for threshold in block.items.flatMap(\.thresholds) { try build(threshold.source) }
     guard stages.count < Self.stagesMax, inputCount + relations.count <= Self.inputsMax else {
       throw planner.refusal("more than \(Self.stagesMax) subqueries", at: 0)
     }
@@ -102,8 +95,8 @@ struct StageBuilder {
   ) throws(SQLError) {
     let passesOn = block.isPlain && stage.output != nil
     let tables = relations.filter { $0.input?.isTable == true }.map(\.name)
-    let mapsTable = block.items.count == 1 && tables.count == 1 && block.items[0].clockGaps.isEmpty
-    if readsOneStream(block) && (passesOn || !block.isPlain) || mapsTable && passesOn {
+    let mapsTable = block.items.count == 1 && tables.count == 1 && !block.items[0].hasMovingBounds
+    if block.readsOneStream && (passesOn || !block.isPlain) || mapsTable && passesOn {
       stage.definition.tables = tables
       if passesOn { (stage.definition.kind, stage.hasKeys) = (.query, mapsTable) }
       return
@@ -117,7 +110,7 @@ struct StageBuilder {
     stage.definition.tables = relations.map(\.name)
     for relation in relations {
       var rules = InputGate.Rules(
-        kind: isAppendOnly(relation) ? .stream : relation.input == nil ? .stage : .table)
+        kind: relation.isAppendOnly ? .stream : relation.input == nil ? .stage : .table)
       for item in block.items where item.relation === relation {
         rules.uses.append(use(of: item, in: block))
       }
@@ -129,6 +122,12 @@ struct StageBuilder {
       for index in rules.uses.indices {
         rules.uses[index].filter = try adapt(rules.uses[index].filter, to: rules)
         rules.uses[index].timeFilter = try adapt(rules.uses[index].timeFilter, to: rules)
+        for (position, gap) in rules.uses[index].gaps.enumerated() {
+          rules.uses[index].gaps[position].sql = try adapt(gap.sql, to: rules)
+        }
+        for (position, threshold) in rules.uses[index].thresholds.enumerated() {
+          rules.uses[index].thresholds[position].sql = try adapt(threshold.sql, to: rules)
+        }
       }
       stage.options.inputs[relation.name] = rules
     }
@@ -141,17 +140,25 @@ struct StageBuilder {
 
   private func use(of item: Block.Item, in block: Block) -> InputGate.Use {
     let own = (item.outerConditions ?? block.conditions).map(\.sql).filter {
-      StageText.aliases(in: $0) == [item.alias]
+      sql in
+      StageText.aliases(in: sql) == [item.alias]
+        && !item.thresholds.contains { sql.contains($0.comparison.name) }
+    }
+    let thresholds = item.thresholds.map { comparison, source in
+      var threshold = comparison
+      threshold.stage = stages.first { $0.output == source.name }?.options.number ?? 0
+      return threshold
     }
     let clock = InputGate.clock(of: item.alias)
     return InputGate.Use(
       alias: item.alias, table: item.sql, filter: StageText.all(own.filter { !$0.contains(clock) }),
-      timeFilter: StageText.all(own.filter { $0.contains(clock) }), gaps: item.clockGaps)
+      timeFilter: StageText.all(own.filter { $0.contains(clock) }), gaps: item.clockGaps,
+      thresholds: thresholds)
   }
 
   /// A stored record of a stream has its position as `_key`, and the gate adds to the headers.
   private func adapt(_ sql: String, to rules: InputGate.Rules) throws(SQLError) -> String {
-    guard rules.kind == .stream || rules.readsClock else { return sql }
+    guard rules.changesRecords else { return sql }
     var text = SQLText(sql, in: .statement)
     let tokens = text.tokens
     for index in tokens.indices.dropFirst(2)

@@ -29,6 +29,7 @@ extension SelectScope {
     if expression.kind == .group { return Self.operand(try sql(expression.children[0])) }
     guard let query = expression.query else {
       try watchClock(in: expression)
+      try watchThreshold(in: expression)
       return try text(of: expression, replacing: expression.parts)
     }
     let text =
@@ -87,7 +88,7 @@ extension SelectScope {
   }
 
   /// The `SELECT`s of a query and of all queries within it.
-  private func selects(in query: Query) -> [Select] {
+  func selects(in query: Query) -> [Select] {
     planner.syntax.tree.selects.filter {
       query.range.contains($0.query.range.lowerBound)
         && query.range.contains($0.query.range.upperBound)
@@ -101,13 +102,10 @@ extension SelectScope {
     }
   }
 
-  private func localSubquery(_ expression: Expression, _ query: Query) throws(SQLError) -> String {
-    guard joining == nil else {
-      throw planner.refusal("this subquery in the condition of a LEFT JOIN", at: expression.token)
-    }
-    planner.needsStages = true
+  /// Returns the columns of enclosing queries that a query names, and its uses of the clock.
+  func outerParts(of query: Query) -> [Expression] {
     let inner = selects(in: query)
-    var parts = expression.children
+    var parts: [Expression] = []
     for value in inner.flatMap(\.expressions) {
       value.forEach { part in
         let owner = names.source(of: part)?.select
@@ -116,63 +114,15 @@ extension SelectScope {
         }
       }
     }
-    return "\(Self.localSubqueryStart)\(try text(of: expression, replacing: parts)))"
+    return parts
   }
 
-  // MARK: The clock
-
-  /// Whether the expression itself, and not one of its parts, reads the clock or calls `random()`.
-  func readsClock(_ expression: Expression) -> Bool {
-    (expression.kind == .call || expression.kind == .literal)
-      && planner.syntax.text.nondeterminism(at: expression.token, in: "") != nil
-  }
-
-  /// Returns the calls of `now()` that the expression adds or subtracts, with their signs.
-  private func clockTerms(of expression: Expression) -> [(call: Expression, sign: Int64)] {
-    let children = expression.children
-    switch (expression.kind, expression.name) {
-    case (.call, "now"): return [(expression, 1)]
-    case (.call, "ms") where children.count == 1 && readsClock(expression): return [(expression, 1)]
-    case (.group, _), (.infix, "+"), (.call, "ms"), (.call, "iso"):
-      return (expression.kind == .call ? children.prefix(1) : children[...]).flatMap(clockTerms)
-    case (.infix, "-"):
-      return clockTerms(of: children[0]) + clockTerms(of: children[1]).map { ($0.call, -$0.sign) }
-    default: return []
+  private func localSubquery(_ expression: Expression, _ query: Query) throws(SQLError) -> String {
+    guard joining == nil else {
+      throw planner.refusal("this subquery in the condition of a LEFT JOIN", at: expression.token)
     }
-  }
-
-  /// Makes a comparison with `now()` read the time that is stored with the compared row. See `InputGate`.
-  private func watchClock(in comparison: Expression) throws(SQLError) {
-    guard comparison.isInequality || comparison.kind == .between else { return }
-    let operands = comparison.children
-    let terms = operands.map(clockTerms)
-    let calls = terms.joined().map { ObjectIdentifier($0.call) }
-    guard let first = calls.first, replacements[first] == nil else { return }
     planner.needsStages = true
-    for call in calls { replacements[call] = "0" }
-    let compared = try operands.map(sql).joined(separator: ", ")
-    let aliases = StageText.aliases(in: compared)
-    // The stored time of a missing row is NULL, so the compared value must be NULL too.
-    let isStrict = SQLToken.all(in: Array(compared.utf8)).allSatisfy {
-      $0.kind != .word || aliases.contains($0.text) || ["ms", "iso", "_time"].contains($0.syntax)
-        || $0.syntax == "unixepoch"
-    }
-    let items = block.items + (joining.map { [$0] } ?? [])
-    guard aliases.count == 1, let item = items.first(where: { aliases.contains($0.alias) }),
-      item.relation != nil, item.outerConditions == nil || isStrict
-    else {
-      throw planner.refusal(
-        "a comparison of now() with anything but the values of one row", at: comparison.token)
-    }
-    for call in calls { replacements[call] = InputGate.clock(of: item.alias) }
-    let slopes = terms.map { $0.reduce(0) { $0 + $1.sign } }
-    for index in operands.indices.dropFirst() where slopes[index] != slopes[0] {
-      guard abs(slopes[0] - slopes[index]) == 1 else {
-        throw planner.refusal("a multiple of now()", at: comparison.token)
-      }
-      let sides = try [operands[0], operands[index]].map(sql)
-      item.clockGaps.append(
-        .init(sql: "ms(\(sides[0])) - ms(\(sides[1]))", grows: slopes[0] > slopes[index]))
-    }
+    let parts = expression.children + outerParts(of: query)
+    return "\(Self.localSubqueryStart)\(try text(of: expression, replacing: parts)))"
   }
 }

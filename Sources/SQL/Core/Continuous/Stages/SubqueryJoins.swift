@@ -57,11 +57,15 @@ extension SelectScope {
     expression.kind == .membership && tokens[expression.token - 1].syntax == "not"
   }
 
-  private func scalar(_ query: Query, at token: Int) throws(SQLError) -> String {
+  /// Whether the query aggregates all of its rows into one.
+  static func isTotal(_ query: Query) -> Bool {
     let first = query.selects[0]
-    let isTotal =
-      query.selects.count == 1 && first.isAggregate && first.groupTerms.isEmpty
+    return query.selects.count == 1 && first.isAggregate && first.groupTerms.isEmpty
       && !first.isDistinct && query.limits.isEmpty
+  }
+
+  private func scalar(_ query: Query, at token: Int) throws(SQLError) -> String {
+    let (first, isTotal) = (query.selects[0], Self.isTotal(query))
     let block = try planner.block(of: query, outer: self, rowsMax: isTotal ? nil : 1)
     guard !block.hasStar, block.columns.count(where: { $0.role == .result }) == 1 else {
       throw planner.refusal("a subquery with several values", at: token)
@@ -136,6 +140,7 @@ extension SelectScope {
   /// Moves the conditions that name the outer row out of the block, which is then evaluated for all outer rows at once.
   private func decorrelate(_ block: Block, at token: Int) throws(SQLError) -> Subquery {
     var subquery = Subquery(block: block)
+    try joinOuterRow(to: &subquery)
     let own = Set(block.items.map(\.alias))
     let conditions = block.conditions
     block.conditions = []
@@ -154,11 +159,47 @@ extension SelectScope {
         block.terms?.append(condition.sides[inner].sql)
       } else {
         throw planner.refusal(
-          "a subquery that compares with the outer row other than by =", at: token)
+          "a subquery that compares with several outer tables, or with a LEFT JOIN, other than by =",
+          at: token)
       }
     }
     if block.limit != nil { block.per += subquery.keys.map(\.name) }
     return subquery
+  }
+
+  /// Handles a subquery that uses one outer table in other ways than equalities. The subquery then joins that table
+  /// itself, and has a result for each of its rows.
+  private func joinOuterRow(to subquery: inout Subquery) throws(SQLError) {
+    let inner = subquery.block
+    let own = Set(inner.items.map(\.alias))
+    let others = inner.conditions.filter { condition in
+      let sides = condition.sides.map { StageText.aliases(in: $0.sql) }
+      let isKey =
+        sides.contains { $0.isSubset(of: own) } && sides.contains { $0.isDisjoint(with: own) }
+      return !isKey && !StageText.aliases(in: condition.sql).isDisjoint(with: own)
+    }
+    let aliases = StageText.aliases(in: others.map(\.sql).joined(separator: ", ")).subtracting(own)
+    guard aliases.count == 1, let item = block.items.first(where: { aliases.contains($0.alias) }),
+      let relation = item.relation, relation.input?.role != .latest, item.outerConditions == nil,
+      !inner.conditions.contains(where: { $0.sql.contains(item.alias + "._headers") })
+    else { return }
+    let copy = try planner.newItem(relation)
+    func renamed(_ sql: String) -> String {
+      StageText.renaming(item.alias, to: copy.alias, in: sql)
+    }
+    inner.items.append(copy)
+    for index in inner.conditions.indices {
+      inner.conditions[index].sql = renamed(inner.conditions[index].sql)
+      for side in inner.conditions[index].sides.indices {
+        inner.conditions[index].sides[side].sql = renamed(inner.conditions[index].sides[side].sql)
+      }
+    }
+    for column in relation.isAppendOnly ? ["_shard", "_offset"] : ["_key"] {
+      let name = planner.newName("key")
+      inner.columns.append(.init(name: name, sql: "\(copy.alias).\(column)", role: .hidden))
+      inner.terms?.append("\(copy.alias).\(column)")
+      subquery.keys.append((name, "\(item.alias).\(column)"))
+    }
   }
 
   /// Reduces a plain block to one row for each combination of its keys.

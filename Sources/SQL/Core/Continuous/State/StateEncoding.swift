@@ -32,8 +32,8 @@ enum Keyspace: UInt8 {
   case heldGroups = 12
   /// The keyspaces of the stages before the last one. The stage's number and then its keyspace follow.
   case stages = 13
-  /// When the rows of an input are next compared with the clock. The input's index follows.
-  case timers = 14
+  /// The rows of a stage's inputs, in the order in which the clock or a threshold passes them. See `InputGate`.
+  case bounds = 14
   /// The hash of the statements of all stages, and under each stage's position its counts.
   case stageCounts = 15
   /// Exists while the rows of a view with `refresh` match its stored inputs.

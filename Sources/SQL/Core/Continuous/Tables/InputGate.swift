@@ -1,8 +1,8 @@
-// Prepares the records of one input of a stage for storage: gives them keys, and lets time pass for them.
+// Prepares the records of one input of a stage for storage, and finds the rows that a moving bound has passed.
 //
-// A stage does not read the clock. It reads a time that is stored in the headers of each row, so that a row can be
-// retracted exactly as it was added. When a comparison with `now()` is due to change its result for a row, a timer
-// replaces the row with one that has a later time. A row that can never pass the stage's conditions is not stored.
+// A stage reads neither the clock nor a scalar subquery that it compares rows with. It reads copies of their values from
+// the headers of each row, so that a row can be retracted exactly as it was added. A row gets newer copies only when one
+// of its comparisons can change. A row that can never pass the stage's conditions is not stored.
 import NIOCore
 import Wire
 
@@ -13,6 +13,15 @@ final class InputGate {
     var grows: Bool
   }
 
+  /// A comparison of each row with the only row of an earlier stage.
+  struct Threshold {
+    /// The name of that row's column, and of its copy.
+    var name: String
+    /// The compared value of the input's row.
+    var sql: String
+    var stage: UInt8 = 0
+  }
+
   /// One occurrence of the input in `FROM`.
   struct Use {
     var alias: String
@@ -21,6 +30,7 @@ final class InputGate {
     var filter: String
     var timeFilter: String
     var gaps: [Gap]
+    var thresholds: [Threshold]
   }
 
   struct Rules {
@@ -36,50 +46,66 @@ final class InputGate {
     var uses: [Use] = []
 
     var readsClock: Bool { uses.contains { !$0.gaps.isEmpty } }
+    var changesRecords: Bool {
+      kind == .stream || readsClock || uses.contains { !$0.thresholds.isEmpty }
+    }
   }
+
+  /// The last byte of a prefix. That of a threshold's index is its position.
+  private enum Part: UInt8 { case timers = 254, appliedValues }
 
   private static let clockName = StageText.hidden + "now"
   private static let keyName = StageText.hidden + "key"
 
-  static func clock(of alias: String) -> String { "ms(\(alias)._headers ->> '\(clockName)')" }
+  static func clock(of alias: String) -> String { "ms(\(header(clockName, of: alias)))" }
+  static func header(_ name: String, of alias: String) -> String {
+    "\(alias)._headers ->> '\(name)'"
+  }
 
   static func originalKey(of alias: String) -> String {
-    "CAST(\(alias)._headers ->> '\(keyName)' AS TEXT)"
+    "CAST(\(header(keyName, of: alias)) AS TEXT)"
   }
 
   private let rules: Rules
   private let table: ContinuousStatement.Table
   private let state: StateFile
-  private let timers: KeyRange
+  private let bank: StateBank
+  private let prefix: ByteBuffer
   private let keepsOriginalKey: Bool
+  private let thresholds: [Threshold]
+  /// The JSON of each threshold's current value.
+  private var values: [ByteBuffer] = []
   private let feed = SourceFeed(includesHeaders: false)
-  /// One for each use: whether the row passes the filters, and its gaps.
+  /// One for each use: whether the row passes the filters, its gaps, and its values for the thresholds.
   private var tests: [DerivedStatement] = []
   private var key = ByteBuffer()
   private var headers = ByteBuffer()
 
   /// Returns nil if the input's records are stored as they are.
   init?(input: Int, of statement: ContinuousStatement, in state: StateFile) throws(SQLError) {
-    guard let rules = statement.stage?.inputs[statement.inputs[input].table],
-      rules.kind == .stream || rules.readsClock
+    guard let rules = statement.stage?.inputs[statement.inputs[input].table], rules.changesRecords
     else { return nil }
     (self.rules, self.state, table) = (rules, state, statement.tables[input])
-    timers = KeyRange(
-      prefix: statement.keyScope[.timers].start.followed(by: ByteBuffer(integer: UInt8(input))))
-    keepsOriginalKey = rules.uses.contains {
-      statement.definition.sql.contains(Self.originalKey(of: $0.alias))
-    }
+    (bank, thresholds) = (statement.keyScope.bank, rules.uses.flatMap(\.thresholds))
+    prefix = statement.keyScope[.bounds].start.followed(by: ByteBuffer(integer: UInt8(input)))
+    keepsOriginalKey =
+      rules.kind == .stream
+      && rules.uses.contains {
+        statement.definition.sql.contains(Self.originalKey(of: $0.alias))
+      }
     for use in rules.uses {
       let filters = [use.filter, use.timeFilter].map { "CASE WHEN \($0) THEN 1 END" }
-      let columns = (filters + use.gaps.map(\.sql)).joined(separator: ", ")
-      tests.append(try statement.derive("SELECT \(columns) FROM \(use.table)"))
+      let columns = filters + use.gaps.map(\.sql) + use.thresholds.map(\.sql)
+      tests.append(
+        try statement.derive("SELECT \(columns.joined(separator: ", ")) FROM \(use.table)"))
     }
   }
 
+  private func start(_ part: UInt8) -> ByteBuffer { prefix.followed(by: ByteBuffer(integer: part)) }
+
   /// Returns the record as it is stored. Its bytes are valid until the next call.
   func admit(_ record: RecordRow, nowMilliseconds: Int64) -> RecordRow {
-    var row = stamp(
-      record, nowMilliseconds, key: keepsOriginalKey && rules.kind == .stream ? record.key : nil)
+    var row = stamp(record, nowMilliseconds, key: keepsOriginalKey ? record.key : nil)
     guard rules.kind == .stream else { return row }
     key.clear()
     key.writeString("[\(row.shard),\(row.offset)]")
@@ -87,13 +113,20 @@ final class InputGate {
     return row
   }
 
-  /// Returns the row with another time. Its headers are valid until the next call.
+  /// Returns the row with the current time and thresholds. Its headers are valid until the next call.
   func stamp(_ row: RecordRow, _ nowMilliseconds: Int64, key: RawBytes? = nil) -> RecordRow {
     headers.clear()
-    headers.writeObject(row.headers) { $0.elementsEqual(Self.clockName.utf8) ? .remove : .keep }
+    headers.writeObject(row.headers) {
+      $0.starts(with: StageText.hidden.utf8) && !$0.elementsEqual(Self.keyName.utf8)
+        ? .remove : .keep
+    }
     headers.moveWriterIndex(to: headers.writerIndex - 1)
     if headers.readableBytes > 1 { headers.writeASCII(",") }
     headers.writeString("\"\(Self.clockName)\":\(nowMilliseconds)")
+    for (threshold, value) in zip(thresholds, values) {
+      headers.writeString(",\"\(threshold.name)\":")
+      headers.writeImmutableBuffer(value)
+    }
     if let key {
       headers.writeString(",\"\(Self.keyName)\":")
       JSONText.writeEscapedString(key, into: &headers)
@@ -104,8 +137,9 @@ final class InputGate {
     return stamped
   }
 
-  /// Returns whether a stamped row can ever matter, and the next time at which one of its comparisons can change.
-  func examine(_ row: RecordRow) throws(SQLError) -> (isKept: Bool, dueMilliseconds: Int64?) {
+  /// Returns the keys under which a stamped row waits for the clock and the thresholds, or nil if it can never matter.
+  /// The value of such an entry is the row's key.
+  func entries(of row: RecordRow, at key: RawBytes) throws(SQLError) -> [ByteBuffer]? {
     let store = table.source
     table.source = feed
     defer { table.source = store }
@@ -113,9 +147,12 @@ final class InputGate {
     let time = Array(Self.clockName.utf8).withUnsafeBytes {
       JSONMembers.value(named: $0, in: row.headers).flatMap { Int64($0.string) }
     }
-    var (isKept, due) = (false, Int64?.none)
+    var (isKept, due, entries, first) = (false, Int64?.none, [ByteBuffer](), 0)
     for (use, test) in zip(rules.uses, tests) {
-      defer { test.reset() }
+      defer {
+        test.reset()
+        first += use.thresholds.count
+      }
       guard try test.step(), SQLValue(test[0]).number != nil else { continue }
       if SQLValue(test[1]).number != nil { isKept = true }
       for (index, gap) in use.gaps.enumerated() {
@@ -126,20 +163,56 @@ final class InputGate {
         let equalAt = gap.grows ? now - size : now + size
         if equalAt >= now { due = min(due ?? .max, max(equalAt, now + 1)) }
       }
+      for index in use.thresholds.indices {
+        let value = SQLValue(test[2 + use.gaps.count + index])
+        if case .null = value { continue }
+        entries.append(start(UInt8(first + index)))
+        entries[entries.count - 1].writeSortKey(value)
+      }
     }
-    return (isKept || due != nil, due)
+    if let due {
+      entries.append(start(Part.timers.rawValue))
+      entries[entries.count - 1].writeOrdered(due)
+    }
+    for index in entries.indices { entries[index].writeBytes(key) }
+    return isKept || due != nil ? entries : nil
   }
 
-  func setTimer(at milliseconds: Int64, for key: RawBytes, isSet: Bool) throws(SQLError) {
-    var entry = timers.start
-    entry.writeOrdered(milliseconds)
-    entry.writeBytes(key)
-    if isSet { try state.put(entry, ByteBuffer()) } else { try state.delete(entry) }
+  func firstTimer() throws(SQLError) -> (milliseconds: Int64, entry: StateFile.OwnedEntry)? {
+    let timers = KeyRange(prefix: start(Part.timers.rawValue))
+    return try state.first(1, in: timers).first.map { entry in
+      (entry.key.dropping(first: timers.start.readableBytes).decode { $0.ordered() }, entry)
+    }
   }
 
-  func firstTimer() throws(SQLError) -> (milliseconds: Int64, key: ByteBuffer)? {
-    try state.first(1, in: timers).first?.key.dropping(first: timers.start.readableBytes).decode {
-      ($0.ordered(), ByteBuffer(bytes: $0.rest))
+  /// Adopts the current values of the thresholds. Call it at the start of each step.
+  /// - Returns: The entries of the rows that lie between a threshold's former and current value.
+  func moveThresholds() throws(SQLError) -> [KeyRange] {
+    values = []
+    var passed: [KeyRange] = []
+    let null = ByteBuffer(staticString: "null")
+    for (index, threshold) in thresholds.enumerated() {
+      let rows = GroupStore(in: state, scope: KeyScope(bank: bank, stage: threshold.stage))
+      let value =
+        try rows.row(of: ByteBuffer(staticString: "[]"))?.withUnsafeReadableBytes { row in
+          Array(threshold.name.utf8).withUnsafeBytes { JSONMembers.value(named: $0, in: row) }
+            .map { ByteBuffer(bytes: $0) }
+        } ?? null
+      values.append(value)
+      let appliedKey = start(Part.appliedValues.rawValue).followed(
+        by: ByteBuffer(integer: UInt8(index)))
+      let applied = try state.get(appliedKey) ?? null
+      guard applied != value else { continue }
+      try state.put(appliedKey, value)
+      let ends = [applied, value].map { json in
+        var end = start(UInt8(index))
+        // A comparison with NULL differs for every row.
+        guard applied != null, value != null else { return end }
+        json.withUnsafeReadableBytes { SQLValue.decoding(json: $0) { end.writeSortKey($0) } }
+        return end
+      }.sortedByKey(\.self)
+      passed.append(KeyRange(start: ends[0], end: KeyRange(prefix: ends[1]).end))
     }
+    return passed
   }
 }

@@ -38,6 +38,7 @@ final class TableView: ContinuousOperator {
   private var tables: [Table] = []
   private let sink: any DeltaSink
   private let store: GroupStore
+  private let state: StateFile
   private let feed: SourceFeed
   private let connection: SQLConnection
   private let keyParameter: Int
@@ -47,7 +48,7 @@ final class TableView: ContinuousOperator {
   private let deferred: DeferredChanges?
 
   init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
-    connection = statement.connection
+    (connection, self.state) = (statement.connection, state)
     publishesCommits = statement.definition.publishesCommits
     isStage = statement.stage != nil
     keyParameter = Int(sqlite3_bind_parameter_count(statement.compiled.handle)) + 1
@@ -94,12 +95,13 @@ final class TableView: ContinuousOperator {
     // A change that a limit interrupts cannot be undone, so it cannot be skipped.
     step.skipsFailedWindow = false
     try deferred?.load()
+    for input in tables.indices { try followThresholds(ofInput: input, step, output) }
     try feed.forEachRecord(of: step, inputs: tables.indices, output: output) {
       row throws(SQLError) in
       try apply(row, toInput: feed.input, step, output: output)
       return sink.usedBytes < Self.stepBytesMax
     }
-    if try retryDeferred(output) { output.result.hasMore = true }
+    if try retryDeferred(step, output) { output.result.hasMore = true }
     for input in tables.indices { try runTimers(ofInput: input, step, output) }
     if publishesCommits {
       try store.saveCommit(isPartial: step.isPartial || output.result.hasMore, output: output) {
@@ -149,11 +151,13 @@ final class TableView: ContinuousOperator {
     }
   }
 
-  private func retryDeferred(_ output: StepOutput) throws(SQLError) -> Bool {
+  private func retryDeferred(_ step: ContinuousStep, _ output: StepOutput) throws(SQLError) -> Bool
+  {
     try deferred?.retry { row, key, input throws(SQLError) in
       guard sink.usedBytes < 2 * Self.stepBytesMax else { return false }
       do throws(SQLError) {
-        try change(key, to: row, Self.cause(row, input), output)
+        let stamped = row.map { tables[input].gate?.stamp($0, step.nowMilliseconds) ?? $0 }
+        try change(key, to: stamped, Self.cause(row, input), output)
         return true
       } catch {
         guard error.isCausedByRecord else { throw error }
@@ -166,9 +170,8 @@ final class TableView: ContinuousOperator {
   private func runTimers(ofInput input: Int, _ step: ContinuousStep, _ output: StepOutput)
     throws(SQLError)
   {
-    guard let gate = tables[input].gate else { return }
     for count in 0... {
-      guard let (due, key) = try gate.firstTimer() else { return }
+      guard let (due, entry) = try tables[input].gate?.firstTimer() else { return }
       let isDue = due <= step.nowMilliseconds
       guard isDue, count == 0 || count < Self.timersPerStepMax && sink.usedBytes < Self.stepBytesMax
       else {
@@ -177,40 +180,62 @@ final class TableView: ContinuousOperator {
         if isDue { output.result.hasMore = true }
         return
       }
-      try gate.setTimer(at: due, for: key.rawBytes, isSet: false)
-      guard let stored = try tables[input].store.get(key.rawBytes) else { continue }
-      defer { withExtendedLifetime((key, stored)) {} }
-      let row = gate.stamp(StateRecord.read(stored.rawBytes), step.nowMilliseconds)
-      var cause = Self.cause(row, input)
-      cause.stored = OutputRecord(key: key, value: ByteBuffer(bytes: row.value))
-      do {
-        try change(key.rawBytes, to: row, cause, output)
-      } catch {
-        guard error.isCausedByRecord else { throw error }
-        cause.message = "The row no longer follows the clock. \(error.message)"
-        output.result.rejected.append(cause)
+      try state.delete(entry.key)
+      try stampAgain(entry.value, ofInput: input, step, output)
+    }
+  }
+
+  private func followThresholds(ofInput input: Int, _ step: ContinuousStep, _ output: StepOutput)
+    throws(SQLError)
+  {
+    for var passed in try tables[input].gate?.moveThresholds() ?? [] {
+      while case let page = try state.first(1024, in: passed), let last = page.last {
+        for entry in page { try stampAgain(entry.value, ofInput: input, step, output) }
+        passed.start = last.key.successor
       }
     }
   }
 
-  /// Replaces a row together with its timer. Has no effect if the change causes an error.
+  private func stampAgain(
+    _ key: ByteBuffer, ofInput input: Int, _ step: ContinuousStep, _ output: StepOutput
+  ) throws(SQLError) {
+    guard let gate = tables[input].gate, let stored = try tables[input].store.get(key.rawBytes)
+    else { return }
+    defer { withExtendedLifetime((key, stored)) {} }
+    let row = gate.stamp(StateRecord.read(stored.rawBytes), step.nowMilliseconds)
+    var cause = Self.cause(row, input)
+    cause.stored = OutputRecord(key: key, value: ByteBuffer(bytes: row.value))
+    do {
+      try change(key.rawBytes, to: row, cause, output)
+    } catch {
+      guard error.isCausedByRecord else { throw error }
+      cause.message = "The row keeps the earlier result of its comparisons. \(error.message)"
+      output.result.rejected.append(cause)
+    }
+  }
+
+  /// Replaces a row together with the entries of its gate. Has no effect if the change causes an error.
   private func change(
     _ key: RawBytes, to row: RecordRow?, _ cause: RejectedRecord, _ output: StepOutput
   ) throws(SQLError) {
     let table = tables[cause.input]
     let old = try table.store.get(key)
     defer { withExtendedLifetime(old) {} }
-    var (row, timers) = (row, (old: Int64?.none, new: Int64?.none))
+    var (row, before, after) = (row, [ByteBuffer](), [ByteBuffer]())
     if let gate = table.gate {
-      if let old { timers.old = try gate.examine(StateRecord.read(old.rawBytes)).dueMilliseconds }
-      if let (isKept, due) = try row.map(gate.examine) {
-        (row, timers.new) = (isKept ? row : nil, due)
+      if let old { before = try gate.entries(of: StateRecord.read(old.rawBytes), at: key) ?? [] }
+      if let new = row, let entries = try gate.entries(of: new, at: key) {
+        after = entries
+      } else {
+        row = nil
       }
     }
     try replace(old, at: key, with: row, cause, output)
     addedRows += (row == nil ? 0 : 1) - (old == nil ? 0 : 1)
-    if let due = timers.old { try table.gate?.setTimer(at: due, for: key, isSet: false) }
-    if let due = timers.new { try table.gate?.setTimer(at: due, for: key, isSet: true) }
+    for entry in before where !after.contains(entry) { try state.delete(entry) }
+    for entry in after where !before.contains(entry) {
+      try state.put(entry, ByteBuffer(bytes: key))
+    }
   }
 
   private static func cause(_ row: RecordRow?, _ input: Int) -> RejectedRecord {

@@ -1,0 +1,101 @@
+// Plans the comparisons of a row with the clock or with a scalar subquery, so that `InputGate` can follow them.
+import Wire
+
+extension SelectScope {
+  /// Whether the expression itself, and not one of its parts, reads the clock or calls `random()`.
+  func readsClock(_ expression: Expression) -> Bool {
+    (expression.kind == .call || expression.kind == .literal)
+      && planner.syntax.text.nondeterminism(at: expression.token, in: "") != nil
+  }
+
+  /// Returns the calls of `now()` that the expression adds or subtracts, with their signs.
+  private func clockTerms(of expression: Expression) -> [(call: Expression, sign: Int64)] {
+    let children = expression.children
+    switch (expression.kind, expression.name) {
+    case (.call, "now"): return [(expression, 1)]
+    case (.call, "ms") where children.count == 1 && readsClock(expression): return [(expression, 1)]
+    case (.group, _), (.infix, "+"), (.call, "ms"), (.call, "iso"):
+      return (expression.kind == .call ? children.prefix(1) : children[...]).flatMap(clockTerms)
+    case (.infix, "-"):
+      return clockTerms(of: children[0]) + clockTerms(of: children[1]).map { ($0.call, -$0.sign) }
+    default: return []
+    }
+  }
+
+  /// Makes a comparison with `now()` read the time that is stored with the compared row. See `InputGate`.
+  func watchClock(in comparison: Expression) throws(SQLError) {
+    guard comparison.isInequality || comparison.kind == .between else { return }
+    let operands = comparison.children
+    let terms = operands.map(clockTerms)
+    let calls = terms.joined().map { ObjectIdentifier($0.call) }
+    guard let first = calls.first, replacements[first] == nil else { return }
+    planner.needsStages = true
+    for call in calls { replacements[call] = "0" }
+    let compared = try operands.map(sql).joined(separator: ", ")
+    let aliases = StageText.aliases(in: compared)
+    // The stored time of a missing row is NULL, so the compared value must be NULL too.
+    let isStrict = SQLToken.all(in: Array(compared.utf8)).allSatisfy {
+      $0.kind != .word || aliases.contains($0.text) || ["ms", "iso", "_time"].contains($0.syntax)
+        || $0.syntax == "unixepoch"
+    }
+    let items = block.items + (joining.map { [$0] } ?? [])
+    guard aliases.count == 1, let item = items.first(where: { aliases.contains($0.alias) }),
+      item.relation != nil, item.outerConditions == nil || isStrict
+    else {
+      throw planner.refusal(
+        "a comparison of now() with anything but the values of one row", at: comparison.token)
+    }
+    for call in calls { replacements[call] = InputGate.clock(of: item.alias) }
+    let slopes = terms.map { $0.reduce(0) { $0 + $1.sign } }
+    for index in operands.indices.dropFirst() where slopes[index] != slopes[0] {
+      guard abs(slopes[0] - slopes[index]) == 1 else {
+        throw planner.refusal("a multiple of now()", at: comparison.token)
+      }
+      let sides = try [operands[0], operands[index]].map(sql)
+      item.clockGaps.append(
+        .init(sql: "ms(\(sides[0])) - ms(\(sides[1]))", grows: slopes[0] > slopes[index]))
+    }
+  }
+
+  /// Does the same for `total > (SELECT avg(total) FROM orders)`. With a join, each change of the average would retract
+  /// and add every row.
+  func watchThreshold(in comparison: Expression) throws(SQLError) {
+    let operands = comparison.children
+    guard comparison.isInequality, let side = operands.firstIndex(where: isThreshold),
+      replacements[ObjectIdentifier(operands[side])] == nil,
+      !comparison.contains(where: { $0.kind == .collate || $0.kind == .row || readsClock($0) })
+    else { return }
+    let (bound, value) = (operands[side], operands[1 - side])
+    let (boundType, valueType) = (planner.type(of: bound), planner.type(of: value))
+    let isTime = boundType.kind == .instant || planner.syntax.isShiftedTime(bound)
+    let hasOwnRule =
+      valueType.kind == .instant || planner.syntax.isShiftedTime(value)
+      || [boundType, valueType].contains { $0.affinity != nil || $0.kind == .plainText }
+    guard isTime ? valueType.affinity == nil : !hasOwnRule, !value.contains(where: isThreshold)
+    else { return }
+    let text = try sql(value)
+    let aliases = StageText.aliases(in: text)
+    guard aliases.count == 1, !text.contains("._headers"),
+      let item = block.items.first(where: { aliases.contains($0.alias) }), item.relation != nil,
+      item.outerConditions == nil
+    else { return }
+    let name = planner.newName("bound")
+    let key = isTime ? "CASE typeof(\(text)) WHEN 'text' THEN ms(\(text)) ELSE \(text) END" : text
+    item.thresholds.append((.init(name: name, sql: key), try relation(computing: bound, as: name)))
+    // The sum has the kind of a time, so that the comparison still converts text.
+    let copy = InputGate.header(name, of: item.alias)
+    replacements[ObjectIdentifier(bound)] = isTime ? "(ms(0) + (\(copy)))" : "(\(copy))"
+  }
+
+  /// Whether the expression depends only on constants and on aggregates of whole tables.
+  private func isThreshold(_ expression: Expression) -> Bool {
+    var hasSubquery = false
+    let hasOtherPart = expression.contains { part in
+      guard let query = part.query else { return part.kind == .column || part.isAggregate }
+      hasSubquery = true
+      return part.kind != .subquery || !Self.isTotal(query) || query.selects[0].having != nil
+        || !readsStream(query) || outerParts(of: query).contains { $0.kind == .column }
+    }
+    return hasSubquery && !hasOtherPart
+  }
+}
