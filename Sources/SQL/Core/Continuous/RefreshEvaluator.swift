@@ -235,6 +235,6 @@ final class RefreshEvaluator: StepEvaluator {
     }
     guard values == nil || key.readableBytes > GroupKey.bytesMax - 32 else { return }
     key.clear()
-    key.writeString("#" + String(row.withUnsafeReadableBytes { KeyHash.xxh64($0) }, radix: 16))
+    key.writeString("~" + String(row.withUnsafeReadableBytes { KeyHash.xxh64($0) }, radix: 16))
   }
 }

@@ -9,8 +9,11 @@ extension SelectScope {
 
   /// Adds to the block the joins that the expression's subqueries need.
   func sql(_ expression: Expression) throws(SQLError) -> String {
-    if let known = replacements[ObjectIdentifier(expression)] { return known }
     if let field = try groupField(for: expression) { return field }
+    if let known = replacements[ObjectIdentifier(expression)] { return known }
+    if expression.kind == .collate, expression.clause == .result {
+      throw planner.refusal("COLLATE in a result, unlike lower(),", at: expression.token)
+    }
     if expression.window != nil {
       throw planner.refusal(
         expression.name == "row_number"

@@ -79,7 +79,7 @@ final class StagePlanner {
   /// - Parameters:
   ///   - rowsMax: A limit that applies in addition to the query's own.
   ///   - ranksMax: The highest `row_number()` that the reader accepts.
-  ///   - ignoresOrder: Whether the reader only asks if there is a row.
+  ///   - ignoresOrder: Whether `ORDER BY` and `LIMIT` cannot change what the reader sees.
   func block(
     of query: Query, outer: SelectScope?, per: [String] = [], rowsMax: Int64? = nil,
     ranksMax: Int64? = nil, ignoresOrder: Bool = false

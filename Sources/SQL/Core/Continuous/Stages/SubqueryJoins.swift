@@ -61,12 +61,13 @@ extension SelectScope {
   static func isTotal(_ query: Query) -> Bool {
     let first = query.selects[0]
     return query.selects.count == 1 && first.isAggregate && first.groupTerms.isEmpty
-      && !first.isDistinct && query.limits.isEmpty
+      && !first.isDistinct
   }
 
   private func scalar(_ query: Query, at token: Int) throws(SQLError) -> String {
     let (first, isTotal) = (query.selects[0], Self.isTotal(query))
-    let block = try planner.block(of: query, outer: self, rowsMax: isTotal ? nil : 1)
+    let block = try planner.block(
+      of: query, outer: self, rowsMax: isTotal ? nil : 1, ignoresOrder: isTotal)
     guard !block.hasStar, block.columns.count(where: { $0.role == .result }) == 1 else {
       throw planner.refusal("a subquery with several values", at: token)
     }
@@ -227,6 +228,12 @@ extension SelectScope {
       "\(planner.column(named: name, in: columns) ?? "NULL") = \(value)"
     }
     let conditions = (equalities + subquery.guards).map { Block.Condition(sql: $0) }
+    if let joining,
+      conditions.contains(where: { StageText.aliases(in: $0.sql).contains(joining.alias) })
+    {
+      throw planner.refusal(
+        "a subquery in ON that uses the table of its LEFT JOIN", at: select.sourcesEnd)
+    }
     if isOptional { item.outerConditions = conditions } else { block.conditions += conditions }
     item.isAuxiliary = true
     block.items.append(item)
