@@ -82,7 +82,7 @@ package struct QueryStatus: Sendable {
 extension ContinuousPlan {
   /// Whether `record` is a result of an earlier stage, which has no offset in an input.
   package func isIntermediate(_ record: RejectedRecord) -> Bool {
-    !stages.isEmpty && record.stored != nil && record.input == 0
+    !stages.isEmpty && record.stored != nil && record.input == 0 && record.offset == .zero
   }
 }
 

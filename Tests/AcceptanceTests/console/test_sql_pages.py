@@ -167,6 +167,34 @@ def test_the_editor_completes_names_and_keeps_and_saves_statements(console, serv
     server.request("DELETE", f"/v1/views/{name}")
 
 
+def test_a_refused_view_is_saved_with_an_interval_and_a_staged_one_shows_its_stages(console, server, stream, name):
+    server.append_lines(stream, [{"n": 1}, {"n": 3}, {"n": 3}])
+    page = console.open(server, "/console/sql")
+    console.fill({"Statement": f'SELECT median(n) AS n FROM "{stream}"'})
+    console.click("Save as view")
+    console.fill({"Name": name})
+    console.click("Create")
+    console.see("it can be a view with a refresh interval")
+    console.screenshot("refresh-offer")
+    console.click("Create with refresh")
+    expect(console.rows("Rows")).to_contain_text(["3"])
+    console.see("Runs the statement again when needed")
+    assert server.get(f"/v1/views/{name}").json["refresh"] == "10s"
+    console.click("Edit")
+    console.fill({"Refresh interval": "1m"})
+    console.click("Save")
+    expect(page.get_by_text("1m", exact=True)).to_be_visible()
+
+    console.click("Replace statement")
+    staged = f'SELECT count(*) AS n FROM (SELECT n FROM "{stream}" GROUP BY n)'
+    console.fill({"Statement": staged, "Refresh interval": ""})
+    console.click("Replace")
+    expect(console.rows("Stages").first).to_contain_text("GROUP BY")
+    console.see("Incremental")
+    console.screenshot("view-stages")
+    server.request("DELETE", f"/v1/views/{name}")
+
+
 def test_cancel_a_statement_and_download_a_long_result(console, server):
     page = console.open(server, "/console/sql")
     run(console, NUMBERS.format("") + "SELECT count(*) FROM numbers")

@@ -1,11 +1,13 @@
 """`millrace sql`: output formats, errors and the interactive prompt."""
 
 import contextlib
+import re
 import signal
 
 import pytest
 
 from support.cli import Cli
+from support.query_api import wait_for
 
 
 @pytest.fixture
@@ -25,6 +27,21 @@ def test_rows_are_printed_as_json_lines_csv_or_a_table(cli, select):
     assert cli.run("sql", "--csv", given=select).output == 'n,t\n12345678901234567890123,"\'=a,\x1b[2J"\n-5,\n'
     assert cli.run("sql", "--table", select).output.splitlines() == [
         "                      n  t", "12345678901234567890123  =a,\\u{1b}[2J", "                     -5  NULL"]
+
+
+def test_a_refusal_names_the_refresh_flag_and_show_lists_stages(cli, server, stream, name):
+    server.append_lines(stream, [{"n": 1}, {"n": 3}, {"n": 3}])
+    median = f'SELECT median(n) AS n FROM "{stream}"'
+    assert "add --refresh 10s" in cli.run("views", "create", name, median, code=1).error
+    assert cli.run("sql", "--refresh", "10s", median).output.startswith('{"n":3')
+    assert '"incremental":false' in cli.run("views", "create", name, median, "--refresh", "10s", "--json").output
+    staged = f'SELECT count(*) AS n FROM (SELECT n FROM "{stream}" GROUP BY n)'
+    cli.run("views", "change", name, "--sql", staged, "--refresh", "never", "--rebuild")
+    wait_for(server, f"/v1/views/{name}", lambda view: view["incremental"] and "stages" in view)
+    assert cli.run("views", "rows", name, "--fresh").output == '{"n":2}\n'
+    with contextlib.closing(cli.terminal("views", "show", name)) as terminal:
+        assert re.search(r"Stage 1\S*\s+2 rows\s.*GROUP BY", terminal.read("every field"), re.DOTALL)
+    server.request("DELETE", f"/v1/views/{name}")
 
 
 def test_parameters_keep_json_types(cli):

@@ -76,6 +76,25 @@ def cluster():
     shutil.rmtree(folder, ignore_errors=True)
 
 
+def test_refresh_stages_and_bound_names_are_gated_also_in_a_replacement(fresh):
+    server = fresh().start()
+    for stream, field in (("a", "n"), ("b", "m")):
+        server.create(stream)
+        server.append(stream, {field: 1}, query=f"?key_pointer=/{field}")
+    assert server.request("PUT", "/v1/views/v", {"sql": "SELECT count(*) FROM a"}).status == 201
+    assert server.request("POST", "/v1/views/v:pause").status == 200
+    assert features(server) == ["queries"]
+    for settings in (
+        {"refresh": "1s"},
+        {"sql": "SELECT count(*) FROM (SELECT n FROM a GROUP BY n)"},
+        {"sql": "SELECT sum(n), sum(m) FROM a JOIN b ON a._key = b._key", "tables": ["a", "b"]},
+    ):
+        assert server.request("PATCH", "/v1/views/v?rebuild=true", settings).status == 200
+        assert PREFIX + "views-2" in markers(server)
+        assert server.request("PATCH", "/v1/views/v?rebuild=true", {}).status == 200
+        until(lambda: features(server) == ["queries"])
+
+
 def test_the_marker_exists_from_the_first_user_to_the_last(tmp_path):
     with ConnectorServer() as server:
         server.create("in")

@@ -2,6 +2,7 @@
 
 import pathlib
 import random
+import time
 
 import pytest
 
@@ -60,6 +61,24 @@ def test_a_snapshot_removes_the_rows_that_it_lacks_and_appears_at_once(server, t
     log.snapshot("t", [])
     wait_for_ids(server, "ids", [])
     assert not kinds(problems(server))
+
+
+@pytest.mark.parametrize("settings", [{}, {"refresh": "1s"}], ids=["stages", "refresh"])
+def test_a_view_whose_first_input_is_a_plain_stream_hides_an_unfinished_snapshot(server, tmp_path, settings):
+    log = capture(server, tmp_path, "t", table=True)
+    server.create("events")
+    server.append_lines("events", [{"id": n} for n in range(3)])
+    log.snapshot("t", [{"id": 0}])
+    create(server, "views", "ids", "SELECT e.id FROM events e WHERE e.id IN (SELECT t.id FROM t)", **settings)
+    wait_for_ids(server, "ids", [0])
+
+    log.commit(mark("t", "STARTED"))
+    log.commit(change("t", {"id": 1}))
+    wait_for(server, "/v1/views/ids", lambda view: view["records_in"] == "5")
+    time.sleep(1.3 if settings else 0)
+    assert [row["value"] for row in server.get("/v1/views/ids/rows").json["items"]] == [{"id": 0}]
+    log.commit(mark("t", "COMPLETE"))
+    wait_for_ids(server, "ids", [1])
 
 
 def test_a_record_before_the_state_of_a_snapshots_start_fails_the_run(server, tmp_path):

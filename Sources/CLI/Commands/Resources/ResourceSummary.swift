@@ -35,7 +35,7 @@ enum ResourceSummary {
       return rows(.string(lines.joined(separator: "\n")), path)
     case .array(let stages) where path == "stages":
       return stages.enumerated().flatMap { index, stage in
-        let size = Readable.count(stage["rows"]?.asCount ?? 0, "row")
+        let size = Readable.count(Int(stage["rows"]?.asInteger ?? 0), "row")
         return rows(.string("\(size)\n\(stage["sql"]?.displayText ?? "")"), "stage.\(index + 1)")
       }
     case .array(let elements) where elements.contains { $0.asObject != nil }:
