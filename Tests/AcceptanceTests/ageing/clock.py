@@ -16,7 +16,7 @@ MINUTE, HOUR, DAY = 60, 3600, 86_400
 class FastClock:
     """Runs at the normal speed between leaps. Timers that become due during a leap fire once, at its end."""
 
-    def __init__(self, directory: pathlib.Path, bucket: Bucket) -> None:
+    def __init__(self, directory: pathlib.Path, bucket: Bucket | None = None) -> None:
         self.offset_seconds = 0
         self._heap_requests = 0
         self._path = directory / "clock"
@@ -26,7 +26,8 @@ class FastClock:
             self._shared = memoryview(mmap.mmap(file.fileno(), 0)).cast("q")
         self.environment = {"LD_PRELOAD": str(compiled("fast_clock", directory)), "FAST_CLOCK_FILE": str(self._path)}
         self._running_calls: list[Call] = []
-        bucket.proxy.intercept = self._track
+        if bucket:
+            bucket.proxy.intercept = self._track
 
     @property
     def now(self) -> float:

@@ -1,7 +1,6 @@
 """A view over tables equals its statement over their current rows, which plain SQLite computes."""
 
 import contextlib
-import json
 import random
 import shutil
 import sqlite3
@@ -10,7 +9,7 @@ import statistics
 import pytest
 
 from sql_results import canonical_rows, replay
-from support.query_api import append, create, rows, wait_for, wait_for_records
+from support.query_api import append, change, create, rows, wait_for, wait_for_records
 from support.server import LONG, drawn_seed
 
 TABLES = ("a", "b", "c")
@@ -28,13 +27,6 @@ def server(fresh):
     for shards, table in enumerate(TABLES, 1):
         assert server.request("PUT", f"/v1/streams/{table}", {"shards": shards}).status == 201
     return server
-
-
-def change(server, table, pairs):
-    records = {"records": [{"key": str(key), "value": value} for key, value in pairs]}
-    response = server.request("POST", f"/v1/streams/{table}/records", json.dumps(records),
-                              {"Content-Type": "application/vnd.millrace.records+json"})
-    assert response.status == 200, response
 
 
 def random_view(rng, views):

@@ -24,6 +24,14 @@ def append(server: Server, stream: str, values: Iterable[object], shard: int | N
     assert response.status == 200, response
 
 
+def change(server: Server, table: str, pairs: Iterable[tuple[object, object]]) -> None:
+    """Appends one batch of keys with their values."""
+    records = {"records": [{"key": str(key), "value": value} for key, value in pairs]}
+    response = server.request("POST", f"/v1/streams/{table}/records", json.dumps(records),
+                              {"Content-Type": "application/vnd.millrace.records+json"})
+    assert response.status == 200, response
+
+
 def wait_for(server: Server, path: str, condition: Callable[[Any], object]) -> Any:
     """Returns the document at `path` once it satisfies `condition`."""
     return until(

@@ -1,0 +1,225 @@
+"""Small tables and the 22 queries of the TPC-H benchmark, in this server's dialect.
+
+The schema and the queries are derived from TPC-H, by the Transaction Processing Performance Council (tpc.org). The
+data is not that of the benchmark: its columns have few distinct values, so that a few hundred rows give every query
+a result. Some of the queries' parameters are adapted to it.
+"""
+
+import datetime
+
+REGIONS = ("EUROPE", "ASIA", "AMERICA")
+NATIONS = {"FRANCE": 0, "GERMANY": 0, "INDIA": 1, "BRAZIL": 2}
+# The number of keys of each table.
+SIZES = {"region": 3, "nation": 4, "supplier": 8, "customer": 18, "part": 16, "partsupp": 32, "orders": 48,
+         "lineitem": 192}
+
+
+def day(number):
+    return (datetime.date(1994, 1, 1) + datetime.timedelta(number)).isoformat()
+
+
+def order_day(order):
+    return order * 47 % 730
+
+
+def supplier_of(part, choice):
+    return (part + choice * (1 + part // 8 * 2)) % SIZES["supplier"]
+
+
+def random_row(rng, table, key):
+    def money(low, high):
+        return rng.randint(low * 100, high * 100) / 100
+
+    nation = rng.randrange(SIZES["nation"])
+    match table:
+        case "region":
+            return {"r_regionkey": key, "r_name": REGIONS[key]}
+        case "nation":
+            name, region = list(NATIONS.items())[key]
+            return {"n_nationkey": key, "n_name": name, "n_regionkey": region}
+        case "supplier":
+            return {"s_suppkey": key, "s_name": f"Supplier#{key}", "s_address": f"{rng.randrange(99)} Mill Lane",
+                    "s_nationkey": nation, "s_phone": f"{10 + nation}-555-{key}", "s_acctbal": money(-999, 9999),
+                    "s_comment": rng.choice(["reliable", "punctual", "new", "Customer sent Complaints"])}
+        case "customer":
+            return {"c_custkey": key, "c_name": f"Customer#{key}", "c_address": f"{rng.randrange(99)} Weir Road",
+                    "c_nationkey": nation, "c_phone": f"{10 + nation}-556-{key}", "c_acctbal": money(-999, 9999),
+                    "c_mktsegment": rng.choice(["BUILDING", "MACHINERY"]), "c_comment": rng.choice(["new", "loyal"])}
+        case "part":
+            return {"p_partkey": key, "p_name": rng.choice(["forest green", "forest blue", "pale green", "red"]),
+                    "p_mfgr": f"Manufacturer#{rng.randint(1, 3)}", "p_brand": rng.choice(["Brand#12", "Brand#23"]),
+                    "p_type": rng.choice(["PROMO PLATED BRASS", "ECONOMY ANODIZED STEEL", "MEDIUM POLISHED BRASS"]),
+                    "p_size": rng.choice([3, 9, 15]), "p_container": rng.choice(["SM BOX", "MED BOX"])}
+        case "partsupp":
+            return {"ps_partkey": key // 2, "ps_suppkey": supplier_of(key // 2, key % 2),
+                    "ps_availqty": rng.randint(1, 80), "ps_supplycost": money(1, 1000)}
+        case "orders":
+            # The last third of the customers has no orders.
+            return {"o_orderkey": key, "o_custkey": rng.randrange(SIZES["customer"] * 2 // 3),
+                    "o_orderstatus": rng.choice("FFO"), "o_totalprice": money(1000, 400_000),
+                    "o_orderdate": day(order_day(key)), "o_shippriority": 0,
+                    "o_orderpriority": rng.choice(["1-URGENT", "2-HIGH", "3-MEDIUM", "5-LOW"]),
+                    "o_comment": rng.choice(["none", "fragile", "special packing requests"])}
+    part, shipped = rng.randrange(SIZES["part"]), order_day(key // 4) + rng.randint(1, 120)
+    return {"l_orderkey": key // 4, "l_partkey": part, "l_suppkey": supplier_of(part, rng.randrange(2)),
+            "l_quantity": rng.randint(1, 40), "l_extendedprice": money(900, 90_000),
+            "l_discount": rng.randint(0, 10) / 100, "l_tax": rng.randint(0, 8) / 100,
+            "l_returnflag": rng.choice("RAN"), "l_linestatus": rng.choice("OF"), "l_shipdate": day(shipped),
+            "l_commitdate": day(shipped + rng.randint(-10, 40)), "l_receiptdate": day(shipped + rng.randint(1, 30)),
+            "l_shipinstruct": rng.choice(["DELIVER IN PERSON", "DELIVER IN PERSON", "NONE"]),
+            "l_shipmode": rng.choice(["AIR", "AIR REG", "MAIL", "SHIP"])}
+
+
+QUERIES = {
+    1: """SELECT l_returnflag, l_linestatus, sum(l_quantity) AS sum_qty, sum(l_extendedprice) AS sum_base_price,
+            sum(l_extendedprice * (1 - l_discount)) AS sum_disc_price,
+            sum(l_extendedprice * (1 - l_discount) * (1 + l_tax)) AS sum_charge, avg(l_quantity) AS avg_qty,
+            avg(l_extendedprice) AS avg_price, avg(l_discount) AS avg_disc, count(*) AS count_order
+          FROM lineitem WHERE l_shipdate <= date('1995-12-01', '-90 days')
+          GROUP BY l_returnflag, l_linestatus ORDER BY l_returnflag, l_linestatus""",
+    2: """SELECT s_acctbal, s_name, n_name, p_partkey, p_mfgr, s_address, s_phone, s_comment
+          FROM part, supplier, partsupp, nation, region
+          WHERE p_partkey = ps_partkey AND s_suppkey = ps_suppkey AND p_size = 15 AND p_type LIKE '%BRASS'
+            AND s_nationkey = n_nationkey AND n_regionkey = r_regionkey AND r_name = 'EUROPE'
+            AND ps_supplycost = (
+              SELECT min(ps_supplycost) FROM partsupp, supplier, nation, region
+              WHERE p_partkey = ps_partkey AND s_suppkey = ps_suppkey AND s_nationkey = n_nationkey
+                AND n_regionkey = r_regionkey AND r_name = 'EUROPE')
+          ORDER BY s_acctbal DESC, n_name, s_name, p_partkey LIMIT 100""",
+    3: """SELECT l_orderkey, sum(l_extendedprice * (1 - l_discount)) AS revenue, o_orderdate, o_shippriority
+          FROM customer, orders, lineitem
+          WHERE c_mktsegment = 'BUILDING' AND c_custkey = o_custkey AND l_orderkey = o_orderkey
+            AND o_orderdate < '1995-03-15' AND l_shipdate > '1995-03-15'
+          GROUP BY l_orderkey, o_orderdate, o_shippriority ORDER BY revenue DESC, o_orderdate LIMIT 10""",
+    4: """SELECT o_orderpriority, count(*) AS order_count FROM orders
+          WHERE o_orderdate >= '1994-07-01' AND o_orderdate < date('1994-07-01', '+3 months')
+            AND EXISTS (SELECT * FROM lineitem WHERE l_orderkey = o_orderkey AND l_commitdate < l_receiptdate)
+          GROUP BY o_orderpriority ORDER BY o_orderpriority""",
+    5: """SELECT n_name, sum(l_extendedprice * (1 - l_discount)) AS revenue
+          FROM customer, orders, lineitem, supplier, nation, region
+          WHERE c_custkey = o_custkey AND l_orderkey = o_orderkey AND l_suppkey = s_suppkey
+            AND c_nationkey = s_nationkey AND s_nationkey = n_nationkey AND n_regionkey = r_regionkey
+            AND r_name = 'EUROPE' AND o_orderdate >= '1994-01-01' AND o_orderdate < date('1994-01-01', '+1 year')
+          GROUP BY n_name ORDER BY revenue DESC""",
+    6: """SELECT sum(l_extendedprice * l_discount) AS revenue FROM lineitem
+          WHERE l_shipdate >= '1994-01-01' AND l_shipdate < date('1994-01-01', '+1 year')
+            AND l_discount BETWEEN 0.05 AND 0.07 AND l_quantity < 24""",
+    7: """SELECT supp_nation, cust_nation, l_year, sum(volume) AS revenue
+          FROM (SELECT n1.n_name AS supp_nation, n2.n_name AS cust_nation, strftime('%Y', l_shipdate) AS l_year,
+                  l_extendedprice * (1 - l_discount) AS volume
+                FROM supplier, lineitem, orders, customer, nation n1, nation n2
+                WHERE s_suppkey = l_suppkey AND o_orderkey = l_orderkey AND c_custkey = o_custkey
+                  AND s_nationkey = n1.n_nationkey AND c_nationkey = n2.n_nationkey
+                  AND ((n1.n_name = 'FRANCE' AND n2.n_name = 'GERMANY')
+                    OR (n1.n_name = 'GERMANY' AND n2.n_name = 'FRANCE'))
+                  AND l_shipdate BETWEEN '1994-01-01' AND '1995-12-31') AS shipping
+          GROUP BY supp_nation, cust_nation, l_year ORDER BY supp_nation, cust_nation, l_year""",
+    8: """SELECT o_year, sum(CASE WHEN nation = 'FRANCE' THEN volume ELSE 0 END) / sum(volume) AS mkt_share
+          FROM (SELECT strftime('%Y', o_orderdate) AS o_year, l_extendedprice * (1 - l_discount) AS volume,
+                  n2.n_name AS nation
+                FROM part, supplier, lineitem, orders, customer, nation n1, nation n2, region
+                WHERE p_partkey = l_partkey AND s_suppkey = l_suppkey AND l_orderkey = o_orderkey
+                  AND o_custkey = c_custkey AND c_nationkey = n1.n_nationkey AND n1.n_regionkey = r_regionkey
+                  AND r_name = 'EUROPE' AND s_nationkey = n2.n_nationkey
+                  AND o_orderdate BETWEEN '1994-01-01' AND '1995-12-31'
+                  AND p_type = 'ECONOMY ANODIZED STEEL') AS all_nations
+          GROUP BY o_year ORDER BY o_year""",
+    9: """SELECT nation, o_year, sum(amount) AS sum_profit
+          FROM (SELECT n_name AS nation, strftime('%Y', o_orderdate) AS o_year,
+                  l_extendedprice * (1 - l_discount) - ps_supplycost * l_quantity AS amount
+                FROM part, supplier, lineitem, partsupp, orders, nation
+                WHERE s_suppkey = l_suppkey AND ps_suppkey = l_suppkey AND ps_partkey = l_partkey
+                  AND p_partkey = l_partkey AND o_orderkey = l_orderkey AND s_nationkey = n_nationkey
+                  AND p_name LIKE '%green%') AS profit
+          GROUP BY nation, o_year ORDER BY nation, o_year DESC""",
+    10: """SELECT c_custkey, c_name, sum(l_extendedprice * (1 - l_discount)) AS revenue, c_acctbal, n_name, c_address,
+             c_phone, c_comment
+           FROM customer, orders, lineitem, nation
+           WHERE c_custkey = o_custkey AND l_orderkey = o_orderkey AND o_orderdate >= '1994-10-01'
+             AND o_orderdate < date('1994-10-01', '+3 months') AND l_returnflag = 'R' AND c_nationkey = n_nationkey
+           GROUP BY c_custkey, c_name, c_acctbal, c_phone, n_name, c_address, c_comment
+           ORDER BY revenue DESC LIMIT 20""",
+    11: """SELECT ps_partkey, sum(ps_supplycost * ps_availqty) AS value FROM partsupp, supplier, nation
+           WHERE ps_suppkey = s_suppkey AND s_nationkey = n_nationkey AND n_name = 'GERMANY'
+           GROUP BY ps_partkey
+           HAVING sum(ps_supplycost * ps_availqty) > (
+             SELECT sum(ps_supplycost * ps_availqty) * 0.1 FROM partsupp, supplier, nation
+             WHERE ps_suppkey = s_suppkey AND s_nationkey = n_nationkey AND n_name = 'GERMANY')
+           ORDER BY value DESC""",
+    12: """SELECT l_shipmode,
+             sum(CASE WHEN o_orderpriority = '1-URGENT' OR o_orderpriority = '2-HIGH' THEN 1 ELSE 0 END) AS high_count,
+             sum(CASE WHEN o_orderpriority <> '1-URGENT' AND o_orderpriority <> '2-HIGH' THEN 1 ELSE 0 END) AS low_count
+           FROM orders, lineitem
+           WHERE o_orderkey = l_orderkey AND l_shipmode IN ('MAIL', 'SHIP') AND l_commitdate < l_receiptdate
+             AND l_shipdate < l_commitdate AND l_receiptdate >= '1994-01-01'
+             AND l_receiptdate < date('1994-01-01', '+1 year')
+           GROUP BY l_shipmode ORDER BY l_shipmode""",
+    13: """SELECT c_count, count(*) AS custdist
+           FROM (SELECT c_custkey, count(o_orderkey) AS c_count
+                 FROM customer LEFT OUTER JOIN orders
+                   ON c_custkey = o_custkey AND o_comment NOT LIKE '%special%requests%'
+                 GROUP BY c_custkey) AS c_orders
+           GROUP BY c_count ORDER BY custdist DESC, c_count DESC""",
+    14: """SELECT 100.00 * sum(CASE WHEN p_type LIKE 'PROMO%' THEN l_extendedprice * (1 - l_discount) ELSE 0 END)
+             / sum(l_extendedprice * (1 - l_discount)) AS promo_revenue
+           FROM lineitem, part
+           WHERE l_partkey = p_partkey AND l_shipdate >= '1995-09-01'
+             AND l_shipdate < date('1995-09-01', '+1 month')""",
+    15: """WITH revenue(supplier_no, total_revenue) AS (
+             SELECT l_suppkey, sum(l_extendedprice * (1 - l_discount)) FROM lineitem
+             WHERE l_shipdate >= '1995-01-01' AND l_shipdate < date('1995-01-01', '+3 months') GROUP BY l_suppkey)
+           SELECT s_suppkey, s_name, s_address, s_phone, total_revenue FROM supplier, revenue
+           WHERE s_suppkey = supplier_no AND total_revenue = (SELECT max(total_revenue) FROM revenue)
+           ORDER BY s_suppkey""",
+    16: """SELECT p_brand, p_type, p_size, count(DISTINCT ps_suppkey) AS supplier_cnt FROM partsupp, part
+           WHERE p_partkey = ps_partkey AND p_brand <> 'Brand#12' AND p_type NOT LIKE 'MEDIUM POLISHED%'
+             AND p_size IN (49, 14, 23, 45, 19, 3, 36, 9)
+             AND ps_suppkey NOT IN (SELECT s_suppkey FROM supplier WHERE s_comment LIKE '%Customer%Complaints%')
+           GROUP BY p_brand, p_type, p_size ORDER BY supplier_cnt DESC, p_brand, p_type, p_size""",
+    17: """SELECT sum(l_extendedprice) / 7.0 AS avg_yearly FROM lineitem, part
+           WHERE p_partkey = l_partkey AND p_brand = 'Brand#23' AND p_container = 'MED BOX'
+             AND l_quantity < (SELECT 0.2 * avg(l_quantity) FROM lineitem WHERE l_partkey = p_partkey)""",
+    18: """SELECT c_name, c_custkey, o_orderkey, o_orderdate, o_totalprice, sum(l_quantity) AS quantity
+           FROM customer, orders, lineitem
+           WHERE o_orderkey IN (SELECT l_orderkey FROM lineitem GROUP BY l_orderkey HAVING sum(l_quantity) > 100)
+             AND c_custkey = o_custkey AND o_orderkey = l_orderkey
+           GROUP BY c_name, c_custkey, o_orderkey, o_orderdate, o_totalprice
+           ORDER BY o_totalprice DESC, o_orderdate LIMIT 5""",
+    19: """SELECT sum(l_extendedprice * (1 - l_discount)) AS revenue FROM lineitem, part
+           WHERE (p_partkey = l_partkey AND p_brand = 'Brand#12' AND p_container IN ('SM CASE', 'SM BOX', 'SM PACK')
+               AND l_quantity >= 1 AND l_quantity <= 1 + 10 AND p_size BETWEEN 1 AND 5
+               AND l_shipmode IN ('AIR', 'AIR REG') AND l_shipinstruct = 'DELIVER IN PERSON')
+             OR (p_partkey = l_partkey AND p_brand = 'Brand#23' AND p_container IN ('MED BAG', 'MED BOX', 'MED PACK')
+               AND l_quantity >= 10 AND l_quantity <= 10 + 10 AND p_size BETWEEN 1 AND 10
+               AND l_shipmode IN ('AIR', 'AIR REG') AND l_shipinstruct = 'DELIVER IN PERSON')
+             OR (p_partkey = l_partkey AND p_brand = 'Brand#12' AND p_container IN ('LG CASE', 'MED BOX', 'LG PACK')
+               AND l_quantity >= 20 AND l_quantity <= 20 + 10 AND p_size BETWEEN 1 AND 15
+               AND l_shipmode IN ('AIR', 'AIR REG') AND l_shipinstruct = 'DELIVER IN PERSON')""",
+    20: """SELECT s_name, s_address FROM supplier, nation
+           WHERE s_suppkey IN (
+               SELECT ps_suppkey FROM partsupp
+               WHERE ps_partkey IN (SELECT p_partkey FROM part WHERE p_name LIKE 'forest%')
+                 AND ps_availqty > (
+                   SELECT 0.5 * sum(l_quantity) FROM lineitem
+                   WHERE l_partkey = ps_partkey AND l_suppkey = ps_suppkey AND l_shipdate >= '1994-01-01'
+                     AND l_shipdate < date('1994-01-01', '+1 year')))
+             AND s_nationkey = n_nationkey AND n_name = 'FRANCE'
+           ORDER BY s_name""",
+    21: """SELECT s_name, count(*) AS numwait FROM supplier, lineitem l1, orders, nation
+           WHERE s_suppkey = l1.l_suppkey AND o_orderkey = l1.l_orderkey AND o_orderstatus = 'F'
+             AND l1.l_receiptdate > l1.l_commitdate
+             AND EXISTS (SELECT * FROM lineitem l2 WHERE l2.l_orderkey = l1.l_orderkey AND l2.l_suppkey <> l1.l_suppkey)
+             AND NOT EXISTS (
+               SELECT * FROM lineitem l3
+               WHERE l3.l_orderkey = l1.l_orderkey AND l3.l_suppkey <> l1.l_suppkey
+                 AND l3.l_receiptdate > l3.l_commitdate)
+             AND s_nationkey = n_nationkey AND n_name = 'GERMANY'
+           GROUP BY s_name ORDER BY numwait DESC, s_name LIMIT 100""",
+    22: """SELECT cntrycode, count(*) AS numcust, sum(c_acctbal) AS totacctbal
+           FROM (SELECT substr(c_phone, 1, 2) AS cntrycode, c_acctbal FROM customer
+                 WHERE substr(c_phone, 1, 2) IN ('10', '11', '13')
+                   AND c_acctbal > (SELECT avg(c_acctbal) FROM customer
+                                    WHERE c_acctbal > 0.00 AND substr(c_phone, 1, 2) IN ('10', '11', '13'))
+                   AND NOT EXISTS (SELECT * FROM orders WHERE o_custkey = c_custkey)) AS custsale
+           GROUP BY cntrycode ORDER BY cntrycode""",
+}
