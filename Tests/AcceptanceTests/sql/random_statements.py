@@ -238,7 +238,8 @@ class StatementGenerator:
         if column == "v" and self.nests(0.25):
             return self.scalar(source)
         if column == "ref" and source.text in TABLES + STREAMS and self.chance(0.2):
-            return own_field(source.text) if [other.text for other in sources].count(source.text) == 1 else field
+            others = [other.text for other in sources if other is not source and not other.has_known_columns]
+            return own_field(source.text) if set(others) <= set(TABLES + STREAMS) - {source.text} else field
         if self.chance(0.07):
             return f"CASE WHEN {self.condition(sources)} THEN {field} END"
         return field
