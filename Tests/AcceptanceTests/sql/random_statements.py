@@ -7,6 +7,7 @@ field that no other input has, which statements use without a qualifier.
 
 import dataclasses
 import itertools
+import re
 
 COLUMNS = ("id", "ref", "v", "s", "ok")
 TABLES = ("a", "b", "c")
@@ -30,6 +31,7 @@ REFRESH_SHAPES = (
     "SELECT id, ref, v, lag(s) OVER (ORDER BY {names}) AS s, ok FROM {0} x",
     "SELECT row_number() OVER (ORDER BY {names}) AS id, ref, v, s, ok FROM {0} x",
     "SELECT {names} FROM {0} x EXCEPT SELECT {names} FROM {1} y WHERE y.ok",
+    "SELECT {names} FROM {0} x UNION SELECT {names} FROM {1} y UNION ALL SELECT {names} FROM a",
     "SELECT {names} FROM {0} x INTERSECT SELECT {names} FROM {1} y",
     "SELECT y.id, x.ref, y.v, x.s, y.ok FROM {0} x RIGHT JOIN {1} y ON x.id = y.ref",
     "SELECT y.id, x.ref, y.v, x.s, y.ok FROM {0} x FULL JOIN {1} y ON x.ref = y.ref",
@@ -75,10 +77,11 @@ class StatementGenerator:
         self.numbers = itertools.count()
 
     def incremental(self):
-        sql = self.query()
-        if self.chance(0.1):
-            sql = f"SELECT * FROM {self.source()}"
-        elif "ORDER BY" not in sql and self.chance(0.15):
+        sql = f"SELECT * FROM {self.source()}" if self.chance(0.1) else self.query()
+        if re.fullmatch(r"SELECT (?!.*(SELECT|DISTINCT|count|JOIN|LIMIT)).* FROM [pq] \w+( WHERE .*)?", sql):
+            # A statement that only copies the records of a plain stream is a continuous query.
+            return self.incremental()
+        if "ORDER BY" not in sql and "* FROM" not in sql and self.chance(0.15):
             sql += " ORDER BY 3 DESC, 1"
         return self.with_definitions(sql)
 
@@ -110,7 +113,7 @@ class StatementGenerator:
 
     def query(self):
         if self.nests(0.15):
-            operators = self.rng.choices(["UNION ALL", "UNION ALL", "UNION"], k=self.rng.choice([1, 1, 2]))
+            operators = self.rng.choice([["UNION ALL"], ["UNION ALL"], ["UNION"], ["UNION ALL", "UNION"]])
             return self.select() + "".join(f" {operator} {self.select()}" for operator in operators)
         return self.top_list() if self.chance(0.1) else self.select()
 
