@@ -40,6 +40,8 @@ def test_ordinary_statements_are_right_and_have_no_warning(server, people):
         ("SELECT id FROM P a WHERE (a.ref, a.total) IN (SELECT CAST(b.id AS INTEGER), b.total FROM P b)", [[1], [2]]),
         ("SELECT id, name->>'given', count(*) FROM P GROUP BY id", [[1, "Mira", 1], [2, "Tom", 1]]),
         ("SELECT id, max(total) FROM P", [[2, 1250]]),
+        ("SELECT a.id FROM P a LEFT JOIN (SELECT id, count(*) + 1 AS n FROM P WHERE id = 2 GROUP BY id) g "
+         "ON g.id = a.id WHERE coalesce(g.n, 1) = a.id", [[1], [2]]),
         ("SELECT (id > 1) = (total > 9), ref + 1 FROM P", [[1, 2], [1, 3]]),
         ("SELECT concat('a', NULL, 1), concat_ws('-', 'a', NULL, 'b'), median(id), variance(id) FROM P",
          [["a1", "a-b", 1.5, 0.5]]),

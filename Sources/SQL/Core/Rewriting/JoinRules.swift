@@ -141,7 +141,13 @@ extension StatementRewriter {
       let (table, expansions) = table(of: key, without: others),
       key.withoutParentheses.kind != .column || !expansions.isEmpty || !sides.prefix.isEmpty
     else { return nil }
-    if expansions.isEmpty, let condition = storeKey(of: sides, in: table, joinedTo: others) {
+    // A stored key is NULL in a row that an outer join adds, although `coalesce(n, 0)` is not.
+    let position = key.select.sources.firstIndex { $0 === joined }
+    let hasOnlyItsOwnRows =
+      joined === table || (!table.isOptional && (!key.select.hasIrregularJoin || position == 1))
+    if expansions.isEmpty, hasOnlyItsOwnRows,
+      let condition = storeKey(of: sides, in: table, joinedTo: others)
+    {
       return condition
     }
     // Skipping a record must not turn it, or the row that it would join, into a row of NULLs that the result keeps.

@@ -115,6 +115,7 @@ final class StatementRewriter {
       indexJoins(of: select)
       rewriteOrder(of: select)
       storeElements(joinedIn: select)
+      avoidDefects(in: select)
     }
     for query in tree.queries
     where materialized.contains(ObjectIdentifier(query)) && query.limits.isEmpty {
