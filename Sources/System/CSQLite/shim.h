@@ -16,10 +16,13 @@ static inline int millrace_sqlite_restrict(sqlite3 *database) {
   };
   // A lookaside buffer would cost each idle connection tens of kilobytes.
   sqlite3_db_config(database, SQLITE_DBCONFIG_LOOKASIDE, (void *)0, 0, 0);
+  // Transitive constraints lose the collation of `a.x = b.x AND b.x COLLATE c = 'text'`.
+  unsigned disabled_optimizations = 0x00000080u;
 #if SQLITE_VERSION_NUMBER < 3042000
   // The Bloom filters of these versions hash the length of text, and so miss text that a collation makes equal.
-  sqlite3_test_control(SQLITE_TESTCTRL_OPTIMIZATIONS, database, 0x00080000u);
+  disabled_optimizations |= 0x00080000u;
 #endif
+  sqlite3_test_control(SQLITE_TESTCTRL_OPTIMIZATIONS, database, disabled_optimizations);
   int status = sqlite3_db_config(database, SQLITE_DBCONFIG_DEFENSIVE, 1, (int *)0);
   for (unsigned i = 0; status == SQLITE_OK && i < sizeof disabled / sizeof *disabled; i++)
     status = sqlite3_db_config(database, disabled[i], 0, (int *)0);
