@@ -104,6 +104,8 @@ extension QuerySettings {
       "A view writes to its own stream. To write to another one, create a query under /v1/queries."
     case (.unknown, "/keep"), (.unknown, "/per"), (.unknown, "/refresh"), (.missing, "/into"):
       "A query appends its results to a stream. To keep rows, create a view under /v1/views."
+    case (.unknown, "/params"):
+      "A stored statement has no parameters. Write their values into the statement."
     default: nil
     }
   }

@@ -92,9 +92,14 @@ struct StepFrames {
     from query: ContinuousQuery, to stream: Stream
   ) {
     func headers(_ record: RejectedRecord) -> [(String, String)] {
-      DeadLetterHeaders.make(
+      let all = DeadLetterHeaders.make(
         owner: (query.kind.rawValue, query.name), stream: inputs[record.input].name,
         origin: (record.shard, record.offset), reason: record.reason.name, message: record.message)
+      // A row that a stage of a view has computed has no position in a stream.
+      guard query.kind == .view, record.stored != nil else { return all }
+      return all.filter {
+        !["millrace-stream", "millrace-shard", "millrace-offset"].contains($0.0)
+      }
     }
     var inBatches: [InputShard: [Offset: RejectedRecord]] = [:]
     for record in rejected {

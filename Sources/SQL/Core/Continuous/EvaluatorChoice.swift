@@ -90,7 +90,8 @@ enum EvaluatorChoice {
           || statement.inputs.contains(where: { !$0.isTable })
       else { throw error }
       error.message +=
-        " With a `refresh` interval such as \"10s\", a view accepts this statement and runs it again when needed."
+        " With a `refresh` interval such as \"10s\", a view accepts this statement and runs it "
+        + "again when needed."
       throw error
     }
   }

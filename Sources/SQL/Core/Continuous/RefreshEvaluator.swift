@@ -171,13 +171,15 @@ final class RefreshEvaluator: StepEvaluator {
     do {
       changes = try differences(output)
     } catch {
-      var failure = error == .interrupted ? .stepTimeout(timeLimit) : error
-      guard failure.isCausedByRecord || failure.kind == .limitExceeded else { throw failure }
-      failure.message = "The refresh failed. \(failure.message)"
-      failure.isSkippable = true
-      guard step.skipsFailedWindow else { throw failure }
-      return output.result.skippedWindow =
-        "A refresh was skipped, so the rows are outdated. \(error.message)"
+      guard error.isCausedByRecord else {
+        throw error == .interrupted ? .stepTimeout(timeLimit) : error
+      }
+      // Skipping the run would leave outdated rows that look current, and the next run would fail too.
+      throw SQLError(
+        .failed,
+        "The refresh failed. \(error.message) Correct the row that causes this and resume. If it is "
+          + "a record of a plain stream, change the statement with a rebuild, and then reset the view."
+      )
     }
     let bytes = changes.reduce(0) { $0 + $1.key.readableBytes + $1.row.readableBytes + 32 }
     let isLarge = bytes > StepResult.outputBytesTarget

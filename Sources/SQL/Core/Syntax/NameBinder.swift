@@ -21,6 +21,7 @@ final class NameBinder {
     var streams: [String]
   }
 
+  private let text: SQLText
   private let tree: SyntaxTree
   /// Knows only the columns that subqueries and table-valued functions name.
   private let names: NameResolver
@@ -28,17 +29,22 @@ final class NameBinder {
   /// The unqualified names that have not been bound.
   private var unbound: [Expression] = []
   private var aggregated: Set<Int> = []
+  /// The columns that are compared with other columns, as those of an outer row usually are.
+  private var paired: Set<Int> = []
   private var streamsOfSource: [ObjectIdentifier: [String]] = [:]
 
   /// Returns nil if the text has a syntax error.
   init?(_ text: SQLText, presence: any FieldPresence) {
     guard let tree = SyntaxTree(text.tokens) else { return nil }
-    self.tree = tree
+    (self.text, self.tree) = (text, tree)
     self.presence = presence
     names = NameResolver(text.tokens) { _, _ in false }
     for expression in tree.selects.flatMap(\.expressions) {
       expression.forEach { part in
         if part.isAggregate { part.forEach { aggregated.insert($0.token) } }
+        if part.isComparison, part.children.allSatisfy({ $0.contains { $0.kind == .column } }) {
+          part.forEach { paired.insert($0.token) }
+        }
         guard part.kind == .column, !part.isQualified,
           TableColumns.Metadata.named(text.tokens[part.token].text) == nil
         else { return }
@@ -106,10 +112,30 @@ final class NameBinder {
         return isHidden || (candidates.count == 1 && select === column.select) ? nil : owner
       }
       if select === column.select, candidates.count > 1 { fallback = empty ?? candidates[0] }
+      if !isLast, empty != nil, !presence.allowsGuesses { try checkIsNotOuter(column, of: select) }
       if isLast || empty != nil { break }
       innerQualifiers.formUnion(select.sources.compactMap { $0.qualifier.map(names.folded) })
     }
-    return presence.allowsGuesses ? fallback : nil
+    guard let qualifier = fallback?.qualifier, !presence.allowsGuesses else { return fallback }
+    throw text.error(
+      "No input has a field \(name) yet. Check its spelling and case, or qualify it, as in "
+        + "\(names.tokens[qualifier].text).\(name).", at: column.token)
+  }
+
+  /// Rejects a name in a subquery over an empty stream that could as well belong to the outer row.
+  private func checkIsNotOuter(_ column: Expression, of select: Select) throws(SQLError) {
+    guard let outer = select.query.outer, column.clause != .result else { return }
+    let name = names.tokens[column.token].text
+    for source in sequence(first: outer, next: \.query.outer).flatMap(\.sources) {
+      var answers: [Bool?] = isNamed(column, by: source) ? [true] : []
+      for stream in streams(behind: source) { answers.append(try presence.has(name, in: stream)) }
+      guard answers.contains(true) || answers.contains(nil) && paired.contains(column.token),
+        !presence.allowsGuesses
+      else { continue }
+      throw text.error(
+        "The name \(name) is ambiguous, because the subquery's stream has no records yet and an "
+          + "outer table can have that field too. Qualify it with its table.", at: column.token)
+    }
   }
 
   /// In `SELECT o.id ... ORDER BY id`, the name means the result column.

@@ -51,6 +51,8 @@ final class Block {
     /// Whether the item stands for a subquery and has at most one match, so that it is not part of a row's key.
     var isAuxiliary = false
     var clockGaps: [InputGate.Gap] = []
+    /// The comparisons with the clock that become false for good.
+    var expiringConditions: Set<String> = []
     var thresholds: [(comparison: InputGate.Threshold, source: Relation)] = []
 
     /// Whether the result of a condition can change while the row stays the same.

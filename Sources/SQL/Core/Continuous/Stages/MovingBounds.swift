@@ -54,6 +54,10 @@ extension SelectScope {
       let sides = try [operands[0], operands[index]].map(sql)
       item.clockGaps.append(
         .init(sql: "ms(\(sides[0])) - ms(\(sides[1]))", grows: slopes[0] > slopes[index]))
+      let isLowerBound = comparison.kind == .between ? index == 1 : comparison.name.hasPrefix(">")
+      if isLowerBound == (slopes[0] < slopes[index]), tokens[comparison.token - 1].syntax != "not" {
+        item.expiringConditions.insert(try sql(comparison))
+      }
     }
   }
 

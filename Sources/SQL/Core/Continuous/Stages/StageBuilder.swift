@@ -67,8 +67,12 @@ struct StageBuilder {
       throw planner.refusal("more than \(Self.stagesMax) subqueries", at: 0)
     }
     var definition = ContinuousDefinition(kind: .view, sql: block.sql)
-    guard StageText.aliases(in: definition.sql).isSubset(of: block.items.map(\.alias)) else {
-      throw planner.refusal("a subquery that uses the outer row outside its own WHERE", at: 0)
+    let foreign = StageText.aliases(in: definition.sql).subtracting(block.items.map(\.alias))
+    let tokens = SQLToken.all(in: Array(definition.sql.utf8))
+    if let index = tokens.firstIndex(where: { foreign.contains($0.syntax) }) {
+      throw planner.refusal(
+        "a subquery that uses \(tokens[index + 2].text) of the outer row outside its own WHERE",
+        at: 0)
     }
     definition.parameters = planner.parameters
     definition.per = block.per
@@ -104,7 +108,8 @@ struct StageBuilder {
     if let lookup = stage.definition.joins.first {
       throw SQLError(
         .invalid,
-        "This statement must follow the changes of \(lookup.table). Move it from `join` to `tables`."
+        "This statement must follow the changes of \(lookup.table). Move it from `join` to "
+          + "`tables`."
       )
     }
     stage.definition.tables = relations.map(\.name)
@@ -113,11 +118,12 @@ struct StageBuilder {
         kind: relation.isAppendOnly ? .stream : relation.input == nil ? .stage : .table)
       for item in block.items where item.relation === relation {
         rules.uses.append(use(of: item, in: block))
+        let conditions = (item.outerConditions ?? block.conditions).map(\.sql)
+        if rules.kind == .stream, item.expiringConditions.isDisjoint(with: conditions) {
+          storedStreams.formUnion(streams(behind: relation))
+        }
       }
       readsClock = readsClock || rules.readsClock
-      if rules.kind == .stream, rules.uses.contains(where: { $0.timeFilter == "1" }) {
-        storedStreams.formUnion(streams(behind: relation))
-      }
       stage.definition.sql = try adapt(stage.definition.sql, to: rules)
       for index in rules.uses.indices {
         rules.uses[index].filter = try adapt(rules.uses[index].filter, to: rules)
@@ -183,8 +189,8 @@ struct StageBuilder {
       guard view.keepMilliseconds != nil else { return }
       throw SQLError(
         .invalid,
-        "`keep` applies only to groups of the records of one stream. To drop old records from this "
-          + "view, add a condition such as _time > now() - ms('30d').")
+        "`keep` does not apply to this statement. Remove it, or send \"keep\":null in a rebuild. A "
+          + "condition such as _time > now() - ms('30d') drops old records instead.")
     }
     stage.definition.keepMilliseconds = view.keepMilliseconds
     stage.definition.keepTimes = view.keepTimes

@@ -160,7 +160,7 @@ extension SelectScope {
         block.terms?.append(condition.sides[inner].sql)
       } else {
         throw planner.refusal(
-          "a subquery that compares with several outer tables, or with a LEFT JOIN, other than by =",
+          "a subquery that compares with several outer tables or a LEFT JOIN other than by =",
           at: token)
       }
     }
