@@ -24,6 +24,9 @@ EQUALITIES = (
     "{0}.id = {1}.ref", "{0}.ref = {1}.id", "{1}.ref = {0}.ref", "{0}.id = {1}.id", "{0}.s = {1}.s",
     "{0}.v = {1}.ref", "{0}.ok = {1}.ref", "lower({0}.s) = lower({1}.s)", "{0}.id = {1}.ref + 1",
     "{0}.ref = {1}.ref AND {0}.s = {1}.s")
+OTHER_CORRELATIONS = (
+    "{0}.v < {1}.v", "{0}.ref = {1}.ref AND {0}.id <> {1}.id", "({0}.id = {1}.ref OR {0}.s > {1}.s)",
+    "{0}.ref IS {1}.ref", "coalesce({1}.v, 0) >= {0}.id")
 # Each has one feature that a view cannot maintain incrementally. {0} and {1} are sources.
 REFRESH_SHAPES = (
     "SELECT id, rank() OVER (PARTITION BY ok ORDER BY v) AS ref, v, s, ok FROM {0} x",
@@ -38,8 +41,6 @@ REFRESH_SHAPES = (
     "SELECT {names} FROM {0} x ORDER BY {names} LIMIT 3 OFFSET 1",
     "SELECT ref AS id, ref, length(group_concat(s)) AS v, max(s) AS s, min(ok) AS ok FROM {0} x GROUP BY ref",
     "SELECT id, count(*) AS ref, floor(4 * median(v)) AS v, max(s) AS s, min(ok) AS ok FROM {0} x GROUP BY id",
-    "SELECT id, (SELECT count(*) FROM {1} y WHERE y.v < x.v) AS ref, v, s, ok FROM {0} x",
-    "SELECT {names} FROM {0} x WHERE EXISTS (SELECT 1 FROM {1} y WHERE y.id = x.ref OR y.s <> x.s)",
     "WITH RECURSIVE r({names}) AS (SELECT {names} FROM {0} x WHERE x.ok UNION "
     "SELECT y.id, y.ref, r.v, y.s, y.ok FROM r JOIN {1} y ON y.id = r.ref) SELECT * FROM r",
 )
@@ -78,15 +79,17 @@ class StatementGenerator:
 
     def incremental(self):
         sql = f"SELECT * FROM {self.source()}" if self.chance(0.1) else self.query()
-        if re.fullmatch(r"SELECT (?!.*(SELECT|DISTINCT|count|JOIN|LIMIT)).* FROM [pq] \w+( WHERE .*)?", sql):
-            # A statement that only copies the records of a plain stream is a continuous query.
+        if sql.count("SELECT") == 1 and re.search(r"\b[pq]\b", sql) and (
+                re.search(r"\bt\d+(,| (LEFT )?JOIN) ", sql) or not re.search("DISTINCT|count|LIMIT", sql)):
+            # To only copy or join the records of a plain stream, a user needs a continuous query or `refresh`.
             return self.incremental()
         if "ORDER BY" not in sql and "* FROM" not in sql and self.chance(0.15):
             sql += " ORDER BY 3 DESC, 1"
         return self.with_definitions(sql)
 
     def refresh_only(self):
-        sql = self.rng.choice(REFRESH_SHAPES).format(self.source().text, self.source().text, names=NAMES)
+        shape = self.rng.choice(REFRESH_SHAPES)
+        sql = shape.format(*(self.source().text for field in ("{0}", "{1}") if field in shape), names=NAMES)
         if sql.startswith("WITH") and self.definitions or self.chance(0.3):
             sql = self.rng.choice([self.projection, self.grouping])(Source(f"({sql})", self.name("t"), True))
         return self.with_definitions(sql)
@@ -251,8 +254,10 @@ class StatementGenerator:
         outer = self.rng.choice(sources)
         if not self.nests(0.6):
             return self.pick(CONDITIONS, outer)
-        negation, kind = self.rng.choice(["", "NOT "]), self.rng.randrange(5)
-        if kind == 0:
+        negation, kind = self.rng.choice(["", "NOT "]), self.rng.randrange(6)
+        if kind == 5:
+            text = self.threshold(outer)
+        elif kind == 0:
             text = f"{outer.alias}.v {self.rng.choice(['<', '>=', '=', 'IS NOT'])} {self.scalar(outer)}"
         elif kind <= 2:
             inner, clauses = self.subquery(outer if self.chance(0.9) else None)
@@ -265,6 +270,17 @@ class StatementGenerator:
         if self.chance(0.3):
             return f"({text} {self.rng.choice(['OR', 'OR', 'AND'])} {self.condition(sources)})"
         return self.rng.choice(["{}", "{}", "{}", "NOT ({})", "({}) IS NULL"]).format(text)
+
+    def threshold(self, outer):
+        """Compares a value with an uncorrelated aggregate, whose changes affect many rows."""
+        inner, clauses = self.subquery(None)
+        if self.chance(0.25):
+            sides = [f"{outer.alias}.s", f"(SELECT {self.pick(['min({}.s)', 'max({}.s)'], inner)} {clauses})"]
+        else:
+            sides = [self.pick(["{}.v", "{}.ref", "{}.id - 1", "coalesce({}.v, 0)"], outer),
+                     f"(SELECT {self.pick(NUMERIC_AGGREGATES, inner)} {clauses}){self.rng.choice(['', ' - 1'])}"]
+        self.rng.shuffle(sides)
+        return self.rng.choice([" < ", " <= ", " > ", " >= "]).join(sides)
 
     def scalar(self, outer):
         if outer and self.chance(0.15):
@@ -279,4 +295,5 @@ class StatementGenerator:
     def subquery(self, outer):
         """Returns the source and the clauses of a subquery, which is correlated with `outer` unless that is None."""
         inner = self.source()
-        return inner, f"FROM {inner}{self.where([inner], [self.pick(EQUALITIES, inner, outer)] if outer else [])}"
+        templates = OTHER_CORRELATIONS if self.chance(0.25) else EQUALITIES
+        return inner, f"FROM {inner}{self.where([inner], [self.pick(templates, inner, outer)] if outer else [])}"

@@ -15,6 +15,43 @@ from support.polling import until
 from support.query_api import rows
 from support.server import LONG, drawn_seed
 
+# Forms that the generator does not produce, for which the planner has a case of its own.
+SPECIAL_STATEMENTS = (
+    "SELECT a.id, (SELECT count(*) FROM b WHERE b.ref = a.id LIMIT 1) AS n FROM a",
+    "SELECT a.id, (SELECT count(*) FROM b WHERE b.ref = a.id GROUP BY b.ref) AS n FROM a",
+    "SELECT a.id, (SELECT max(b.v) IS NULL FROM b WHERE b.ref = a.id AND a.ok) AS n FROM a",
+    "SELECT a.id, (SELECT count(*) FROM b HAVING count(*) > 3) AS n FROM a",
+    "SELECT a.id, (SELECT count(*) FROM (SELECT * FROM b WHERE b.ref = a.id)) AS n FROM a",
+    "SELECT a.id, (SELECT b.s FROM b WHERE b.ref = a.ref GROUP BY b.s ORDER BY count(*) DESC, b.s LIMIT 1) AS n FROM a",
+    "SELECT (SELECT count(*) FROM a) AS x, (SELECT sum(v) FROM p) AS y",
+    "SELECT 'a' AS k, count(*) AS n FROM a UNION ALL SELECT 'p', count(*) FROM p",
+    "SELECT DISTINCT 1 AS x FROM a WHERE v > 1",
+    "SELECT DISTINCT ref FROM a ORDER BY ref DESC LIMIT 2",
+    "SELECT id, v FROM a UNION ALL SELECT id, v FROM p ORDER BY v DESC, 1 LIMIT 3",
+    "SELECT * FROM a UNION ALL SELECT * FROM a WHERE ok",
+    "SELECT ok FROM a UNION SELECT ref FROM b",
+    "SELECT a.id FROM a WHERE EXISTS (SELECT 1 FROM b WHERE b.ref = a.ref GROUP BY b.ok HAVING count(*) > 1)",
+    "SELECT a.id FROM a WHERE EXISTS (SELECT count(*) FROM b WHERE b.v > 100)",
+    "SELECT a.id, a.id NOT IN (SELECT b.ref FROM b WHERE b.ok = a.ok ORDER BY b.id LIMIT 2) AS x FROM a",
+    "SELECT a.id, NULL IN (SELECT b.ref FROM b WHERE b.v > 1) AS x, 2 IN (SELECT b.ref FROM b) AS y FROM a",
+    "SELECT a.id FROM a WHERE (a.id, a.ok) IN (SELECT b.ref, b.ok FROM b)",
+    "SELECT a.id, b.id AS bid FROM a LEFT JOIN b ON b.id = (SELECT max(c.id) FROM c WHERE c.ref = a.ref)",
+    "SELECT a.id, x.one FROM a LEFT JOIN (SELECT 1 AS one, ref FROM b) x ON x.ref = a.id",
+    "SELECT a.id FROM a LEFT JOIN (SELECT ref, count(*) AS n FROM b GROUP BY ref) g ON g.ref = a.id "
+    "WHERE coalesce(g.n, 0) = a.ref",
+    "SELECT id, b.v, c.s FROM a LEFT JOIN b USING (id) LEFT JOIN c USING (id)",
+    "SELECT id, rn FROM (SELECT id, row_number() OVER (ORDER BY v, id) AS rn FROM a) WHERE rn BETWEEN 2 AND 3",
+    "SELECT ref, n, rn FROM (SELECT ref, count(*) AS n, row_number() OVER (ORDER BY count(*) DESC, ref) "
+    "AS rn FROM p GROUP BY ref) WHERE rn <= 2",
+    "SELECT a.id IN (SELECT b.ref FROM b) AS k, count(*) AS n FROM a GROUP BY k",
+    "SELECT a.id FROM a ORDER BY (SELECT count(*) FROM b WHERE b.ref = a.id) DESC, a.id LIMIT 2",
+    "SELECT x.id, j.value FROM (SELECT DISTINCT id, json_array(ref, v) AS l FROM a) x, json_each(x.l) j",
+    "SELECT id, typeof(m) AS t, m / 4 AS x FROM (SELECT id, avg(ref) AS m FROM a GROUP BY id)",
+    "SELECT a.id, (WITH w AS (SELECT b.v FROM b WHERE b.ref = a.id) SELECT sum(v) FROM w) AS n FROM a",
+    "SELECT a.id, x.v FROM a LEFT JOIN (SELECT ref, v, row_number() OVER (PARTITION BY ref ORDER BY v "
+    "DESC) AS rn FROM b) x ON x.ref = a.ref AND x.rn = 1",
+)
+
 
 class Median(list):
     def step(self, value):
@@ -86,6 +123,17 @@ def test_random_statements_equal_sqlite(reference, number):
     for name, sql in views.items():
         assert rows(server, name) == replay(server, name), sql
         assert server.get(f"/v1/views/{name}").json["records_rejected"] == "0", sql
+
+
+def test_special_statements_equal_sqlite(reference):
+    rng = random.Random(drawn_seed())
+    for step in range(12 if LONG else 4):
+        for name in TABLES + STREAMS:
+            change_at_random(rng, reference, name, deletes=0.3 if step else 0)
+        for index, sql in enumerate(SPECIAL_STATEMENTS):
+            if step == 0:
+                create_view(reference, f"v{index}", sql, is_incremental=True)
+            assert comparable(rows(reference.server, f"v{index}").values()) == comparable(reference.rows(sql)), sql
 
 
 def test_booleans_and_nested_values_keep_their_types_between_stages(reference):

@@ -1,4 +1,4 @@
-"""All 22 queries of the TPC-H benchmark work as views, and equal plain SQLite after updates and deletes."""
+"""All 22 queries of the TPC-H benchmark work as incremental views, and equal plain SQLite after updates and deletes."""
 
 import contextlib
 import random
@@ -11,8 +11,6 @@ from tpch import QUERIES, SIZES, random_row
 
 # With this seed, every query has a result in every round, and the changes affect it.
 SEED = 3
-# Query 21 correlates its subqueries with `<>`.
-NEEDS_REFRESH = {21}
 
 
 def rounds(rng):
@@ -36,8 +34,7 @@ def test_tpch_queries_equal_sqlite(fresh):
             for table, pairs in changes.items():
                 reference.change(table, pairs)
             for number, sql in QUERIES.items() if index == 0 else ():
-                fields = {"refresh": "1s"} if number in NEEDS_REFRESH else {}
-                response = reference.create_view(f"q{number}", sql, **fields)
+                response = reference.create_view(f"q{number}", sql)
                 assert response.status == 201, (number, response)
             for number, sql in QUERIES.items():
                 expected = in_order(reference.rows(sql))
@@ -48,4 +45,4 @@ def test_tpch_queries_equal_sqlite(fresh):
     for number, (first, *later) in results.items():
         assert any(result != first for result in later), number
         status = server.get(f"/v1/views/q{number}").json
-        assert (status["incremental"], status["records_rejected"]) == (number not in NEEDS_REFRESH, "0"), status
+        assert (status["incremental"], status["records_rejected"]) == (True, "0"), status
