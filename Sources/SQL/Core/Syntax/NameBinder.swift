@@ -73,7 +73,8 @@ final class NameBinder {
   private func bind(where isChosen: (Expression) -> Bool) throws(SQLError) -> [Binding] {
     var bindings: [Binding] = []
     for column in unbound where isChosen(column) && !meansAlias(column) {
-      guard let source = try source(of: column), let qualifier = source.qualifier else { continue }
+      guard let source = try source(of: column) else { continue }
+      let qualifier = source.qualifier ?? source.range.upperBound
       let streams = isNamed(column, by: source) ? [] : streams(behind: source)
       bindings.append(Binding(token: column.token, qualifier: qualifier, streams: streams))
     }
@@ -108,7 +109,7 @@ final class NameBinder {
       }
       if owners.count > 1 { return sortedResult(column, among: owners) }
       if let owner = owners.first {
-        let isHidden = owner.qualifier.map { innerQualifiers.contains(names.folded($0)) } ?? true
+        let isHidden = owner.qualifier.map { innerQualifiers.contains(names.folded($0)) } ?? false
         return isHidden || (candidates.count == 1 && select === column.select) ? nil : owner
       }
       if select === column.select, candidates.count > 1 { fallback = empty ?? candidates[0] }

@@ -54,8 +54,12 @@ struct SQLText {
   }
 
   /// Puts the name of a table before a column. An empty comment tells it from one that the user wrote.
+  /// - Parameter table: The table's name, or the closing parenthesis of a subquery that has none and receives one.
   mutating func qualify(_ index: Int, with table: Int) {
-    qualifiers[index] = internalName(table).sqlQuoted + "./**/"
+    let isUnnamed = tokens[table].syntax == ")"
+    let name = (isUnnamed ? "subquery at \(table)" : internalName(table)).sqlQuoted
+    if isUnnamed { replacements[table] = ") AS \(name) " }
+    qualifiers[index] = name + "./**/"
     replacements[index] = replacements[index] ?? source(of: index..<index + 1)
   }
 

@@ -65,7 +65,8 @@ extension SelectScope {
   /// and add every row.
   func watchThreshold(in comparison: Expression) throws(SQLError) {
     let operands = comparison.children
-    guard comparison.isInequality, let side = operands.firstIndex(where: isThreshold),
+    guard comparison.isComparison, comparison.name != "is",
+      let side = operands.firstIndex(where: isThreshold),
       replacements[ObjectIdentifier(operands[side])] == nil,
       !comparison.contains(where: { $0.kind == .collate || $0.kind == .row || readsClock($0) })
     else { return }
@@ -85,7 +86,11 @@ extension SelectScope {
     else { return }
     let name = planner.newName("bound")
     let key = isTime ? "CASE typeof(\(text)) WHEN 'text' THEN ms(\(text)) ELSE \(text) END" : text
-    item.thresholds.append((.init(name: name, sql: key), try relation(computing: bound, as: name)))
+    item.thresholds.append(
+      (
+        .init(name: name, sql: key, isEquality: !comparison.isInequality),
+        try relation(computing: bound, as: name)
+      ))
     // The sum has the kind of a time, so that the comparison still converts text.
     let copy = InputGate.header(name, of: item.alias)
     replacements[ObjectIdentifier(bound)] = isTime ? "(ms(0) + (\(copy)))" : "(\(copy))"

@@ -73,7 +73,9 @@ final class StagedEvaluator: StepEvaluator {
   }
 
   private static func readable(_ text: String, removesAliases: Bool = false) -> String {
-    var text = text.replacing(StageText.hidden, with: "#")
+    var text = text
+    if removesAliases { text.replace(StageText.hidden, with: "a subquery's ") }
+    text.replace(StageText.hidden, with: "#")
     for alias in removesAliases ? StageText.aliases(in: text) : [] {
       text.replace(alias + ".", with: "")
     }

@@ -19,6 +19,8 @@ final class InputGate {
     var name: String
     /// The compared value of the input's row.
     var sql: String
+    /// Whether only the rows that equal the former or the current value can change.
+    var isEquality: Bool
     var stage: UInt8 = 0
   }
 
@@ -93,11 +95,19 @@ final class InputGate {
       && rules.uses.contains {
         statement.definition.sql.contains(Self.originalKey(of: $0.alias))
       }
+    // A derived statement must number its parameters as the stage does.
+    let tokens = statement.compiled.text.tokens
+    let numbers = Dictionary(StatementParameters.numbers(in: tokens).map { (tokens[$0].text, $1) })
+    { $1 }
     for use in rules.uses {
       let filters = [use.filter, use.timeFilter].map { "CASE WHEN \($0) THEN 1 END" }
       let columns = filters + use.gaps.map(\.sql) + use.thresholds.map(\.sql)
-      tests.append(
-        try statement.derive("SELECT \(columns.joined(separator: ", ")) FROM \(use.table)"))
+      var test = SQLText(
+        "SELECT \(columns.joined(separator: ", ")) FROM \(use.table)", in: .statement)
+      for (index, token) in test.tokens.enumerated() where token.kind == .parameter {
+        test.replace(index, with: "?\(numbers[token.text] ?? 0)")
+      }
+      tests.append(try statement.derive(String(decoding: test.rewritten, as: UTF8.self)))
     }
   }
 
@@ -211,7 +221,10 @@ final class InputGate {
         json.withUnsafeReadableBytes { SQLValue.decoding(json: $0) { end.writeSortKey($0) } }
         return end
       }.sortedByKey(\.self)
-      passed.append(KeyRange(start: ends[0], end: KeyRange(prefix: ends[1]).end))
+      passed +=
+        threshold.isEquality && ends[0] != ends[1]
+        ? ends.map(KeyRange.init(prefix:))
+        : [KeyRange(start: ends[0], end: KeyRange(prefix: ends[1]).end)]
     }
     return passed
   }
