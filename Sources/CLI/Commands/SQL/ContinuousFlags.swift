@@ -129,7 +129,8 @@ struct RefreshFlag: ParsableArguments {
 struct ViewFlags: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "Remove rows that have not changed for this long, or keep them `forever`.",
+      "Remove rows that have not changed for this long (with --refresh, input records of that "
+        + "age), or keep them `forever`.",
       valueName: "DURATION"))
   var keep: String?
   @OptionGroup var refresh: RefreshFlag

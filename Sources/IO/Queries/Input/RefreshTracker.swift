@@ -18,7 +18,7 @@ struct RefreshTracker {
   let hasInterval: Bool
   private let readsClock: Bool
   private let isIncremental: Bool
-  private let expiresGroups: Bool
+  let expiresGroups: Bool
   /// The oldest unsatisfied demand. Merging it with later ones would starve it under a steady flow of appends.
   private(set) var demand: Freshness?
   /// Whether the rows may lack records that were taken in.

@@ -177,7 +177,9 @@ struct StepPlanner {
     }
     var step = ContinuousStep(
       batches: batches, watermarkMilliseconds: watermark, nowMilliseconds: now.wall.milliseconds)
-    if !position.hasReached(tails) { step.expiryMilliseconds = completeUntil }
+    // A view's clock waits only for the records that remain after this step.
+    let reached = refresh.hasTimer && !refresh.expiresGroups ? position.after(batches) : position
+    if !reached.hasReached(tails) { step.expiryMilliseconds = completeUntil }
     step.expiryMilliseconds = min(step.expiryMilliseconds, watermarkLimit)
     if meetsDemand { refresh.enforceDemand(in: &step) }
     return step

@@ -220,13 +220,32 @@ final class SelectScope {
       terms.append(StageText.aliases(in: text).isEmpty ? "coalesce(\(text), NULL)" : text)
     }
     block.terms = terms
+    let showsCurrentValues =
+      select.sources.count == 1 && names.stream(of: select.sources[0]) != nil
+      && terms == [block.items[0].alias + "._key"]
+      && !select.outputs.contains { $0.contains(where: \.isAggregate) }
+    guard
+      !showsCurrentValues || block.readsOneStream || block.items[0].relation?.isAppendOnly == false
+    else {
+      planner.needsStages = true
+      throw SQLError(
+        .invalid,
+        "With GROUP BY _key, WHERE chooses the newest record, so it cannot use now() or a subquery. "
+          + "To test the current value, move that condition to HAVING.")
+    }
     guard (outputs + (select.having.map { [$0] } ?? [])).contains(where: needsOwnStage) else {
       return block.having = try select.having.map(sql)
     }
     planner.needsStages = true
+    if showsCurrentValues { block.columns = columns[ObjectIdentifier(select.sources[0])] ?? [] }
     let relation = planner.relation(of: [block])
     let item = try planner.newItem(relation)
-    (block, groups) = (Block(), Groups(item: item, relation: relation))
+    if showsCurrentValues {
+      columns[ObjectIdentifier(select.sources[0])] = planner.columns(of: item)
+    } else {
+      groups = Groups(item: item, relation: relation)
+    }
+    block = Block()
     block.items = [item]
     block.conditions += try conditions(select.having, areRequired: true)
   }

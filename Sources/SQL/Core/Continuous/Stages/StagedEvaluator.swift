@@ -18,6 +18,8 @@ final class StagedEvaluator: StepEvaluator {
     var records: Int64 = 0
   }
 
+  /// Stands for a stage's position in the key of the clock.
+  private static let clockIndex = 255
   private static let stepTarget = Duration.milliseconds(500)
 
   let plan: ContinuousPlan
@@ -97,6 +99,7 @@ final class StagedEvaluator: StepEvaluator {
     let start = Deadline.nowNanoseconds
     var (taken, result) = take(from: step)
     let isLimited = result.hasMore
+    if plan.readsClock { taken.nowMilliseconds = try advanceClock(taken, isLimited: isLimited) }
     var outputs: [String: [ScanBatch]] = [:]
     for (index, stage) in stages.enumerated() {
       var part = taken
@@ -158,6 +161,25 @@ final class StagedEvaluator: StepEvaluator {
       if end < range.upperBound { result.hasMore = true }
     }
     return (taken, result)
+  }
+
+  /// Returns the value of `now()`. It starts at the view's creation and does not pass the append of an unread record, so
+  /// that a view which has fallen behind does not report a missing record that is only waiting.
+  private func advanceClock(_ step: ContinuousStep, isLimited: Bool) throws(SQLError) -> Int64 {
+    let stored = try state.get(key(Self.clockIndex))?.decode { $0.signed() }
+    var time = step.nowMilliseconds
+    if let stored, isLimited || step.expiryMilliseconds < time {
+      var earliest: Int64?
+      for batch in step.batches where !batch.records.range.isEmpty {
+        batch.records.chunk.forEachRecord(from: batch.records.range.lowerBound) { record in
+          earliest = min(earliest ?? .max, record.timestamp.milliseconds)
+          return false
+        }
+      }
+      time = min(time, max(stored, earliest ?? step.expiryMilliseconds))
+    }
+    if stored == nil || !step.batches.isEmpty { try state.put(key(Self.clockIndex), number: time) }
+    return time
   }
 
   /// Runs a stage until it has taken in all of its batches, and returns its output.
