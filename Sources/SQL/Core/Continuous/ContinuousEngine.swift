@@ -138,6 +138,6 @@ package final class ContinuousEngine {
 
   package func release(snapshot: Int) { reader.release(snapshot: snapshot) }
 
-  /// Empties the page cache, for the benefit of other sessions in the process.
-  package func releaseMemory() { sqlite3_db_release_memory(state.connection.handle) }
+  /// Empties the caches, for the benefit of other sessions in the process.
+  package func releaseMemory() { state.releaseMemory() }
 }

@@ -1,5 +1,6 @@
 // One SQLite connection to a state file.
 import CSQLite
+import NIOCore
 import Wire
 
 final class StateConnection {
@@ -8,6 +9,8 @@ final class StateConnection {
   private(set) var isCorrupt = false
   private var statements: [OpaquePointer?] = []
   private let expressionHash = ExpressionHash()
+  private var sizeStatements: (pages: OpaquePointer?, freePages: OpaquePointer?, pageBytes: Int)?
+  private var stored = ByteBuffer()
 
   init(path: String) throws(SQLError) {
     var opened: OpaquePointer?
@@ -61,6 +64,26 @@ final class StateConnection {
   func integer(_ statement: OpaquePointer?) throws(SQLError) -> Int {
     defer { sqlite3_reset(statement) }
     return try step(statement) ? Int(sqlite3_column_int64(statement, 0)) : 0
+  }
+
+  /// Returns the size of the pages that are not free.
+  func usedBytes() throws(SQLError) -> Int {
+    if let (pages, freePages, pageBytes) = sizeStatements {
+      return try (integer(pages) - integer(freePages)) * pageBytes
+    }
+    sizeStatements = try (
+      prepare("PRAGMA page_count"), prepare("PRAGMA freelist_count"),
+      integer(prepare("PRAGMA page_size"))
+    )
+    return try usedBytes()
+  }
+
+  /// Returns the checksum and the value, which are valid until the next call.
+  func storedValue(of entry: StateEntry) -> RawBytes {
+    stored.clear()
+    stored.writeInteger(StateEntry.checksum(entry.key, entry.value), endianness: .little)
+    stored.writeBytes(entry.value)
+    return stored.rawBytes
   }
 
   /// Returns the entry in the first two columns of the current row, after verifying its checksum.

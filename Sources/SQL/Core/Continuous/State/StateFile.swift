@@ -9,9 +9,11 @@ import Wire
 /// - Every write to the table happens between `begin` and `commit`, and is either replayed or in `changes`.
 /// - The stored version is that of the table's contents, because one transaction writes both.
 /// - The table `large` has the values of exactly those keys whose value in `state` is NULL.
+/// - Each entry is either in the table or, if its keyspace is large, in one of the `MergeTrees`.
 /// - Anything else in the file, such as an index, can be derived from the table.
 final class StateFile {
-  /// The `user_version` of the file. A file with a later one is replaced.
+  /// The `user_version` of the file. It becomes `MergeTrees.format` with the first tree. A file with a later one is
+  /// replaced.
   private static let format = 2
   /// A replay can touch every page many times, so it gets a larger cache until its commit. Both caches shrink when the
   /// process nears its memory limit.
@@ -20,6 +22,7 @@ final class StateFile {
   /// In `state`, an entry of this size would occupy an overflow page and leave most of it empty.
   private static let largeEntryBytes = 960..<4000
   private static let columns = "k, coalesce(v, (SELECT v FROM large WHERE large.k = state.k))"
+  /// This statement and the next miss the entries of merge trees, so they suit only the keyspaces that never move there.
   static let selectKey = "SELECT \(columns) FROM state WHERE k = ?1"
   static let selectRange = "SELECT \(columns) FROM state WHERE k >= ?1 AND k < ?2 ORDER BY k"
   static let selectVersion = "SELECT step, checkpoint FROM version"
@@ -40,24 +43,26 @@ final class StateFile {
   private var changes = StateChanges()
   private let isTemporary: Bool
   private var isReplaying = false
-  private var stored = ByteBuffer()
-  private let pageBytes: Int
-  private let select, selectRange, insert, insertNew, deleteKey, deleteRange: OpaquePointer?
-  private let selectVersion, updateVersion, pageCount, freePageCount: OpaquePointer?
+  private let reader: StateReader
+  private var trees: MergeTrees { reader.trees }
+  private let insert, insertNew, deleteKey, deleteRange: OpaquePointer?
+  private let selectVersion, updateVersion, pageCount: OpaquePointer?
 
   /// Opens the file, and replaces it if it is corrupt or has another format.
-  static func open(path: String, isTemporary: Bool) throws(SQLError) -> StateFile {
+  static func open(path: String, isTemporary: Bool, tuning: MergeTreeTuning = .forThisProcess)
+    throws(SQLError) -> StateFile
+  {
     do {
       let connection = try StateConnection(path: path)
       do {
-        return try StateFile(path: path, connection: connection, isTemporary: isTemporary)
+        return try StateFile(path: path, connection: connection, isTemporary: isTemporary, tuning)
       } catch {
         guard connection.isCorrupt else { throw error }
       }
     }
     remove(at: path)
     return try StateFile(
-      path: path, connection: StateConnection(path: path), isTemporary: isTemporary)
+      path: path, connection: StateConnection(path: path), isTemporary: isTemporary, tuning)
   }
 
   static func remove(at path: String) {
@@ -65,7 +70,9 @@ final class StateFile {
     for suffix in ["", "-wal", "-journal"] { unlink(path + suffix) }
   }
 
-  private init(path: String, connection: StateConnection, isTemporary: Bool) throws(SQLError) {
+  private init(
+    path: String, connection: StateConnection, isTemporary: Bool, _ tuning: MergeTreeTuning
+  ) throws(SQLError) {
     self.path = path
     self.connection = connection
     self.isTemporary = isTemporary
@@ -89,7 +96,7 @@ final class StateFile {
         """)
     } else if format == 1 {
       try connection.execute("BEGIN; \(upgrade)")
-    } else if format != Self.format {
+    } else if format != Self.format, format != MergeTrees.format {
       throw connection.markCorrupt()
     }
     hasLargeEntries = try connection.integer(connection.prepare("SELECT 1 FROM large")) == 1
@@ -97,9 +104,7 @@ final class StateFile {
       "INSERT INTO large VALUES (?1, ?2) ON CONFLICT DO UPDATE SET v = ?2")
     deleteLarge = try connection.prepare("DELETE FROM large WHERE k = ?1")
     deleteLargeRange = try connection.prepare("DELETE FROM large WHERE k >= ?1 AND k < ?2")
-    pageBytes = try connection.integer(connection.prepare("PRAGMA page_size"))
-    select = try connection.prepare(Self.selectKey)
-    selectRange = try connection.prepare(Self.selectRange)
+    reader = try StateReader(on: connection, tuning)
     insert = try connection.prepare("REPLACE INTO state VALUES (?1, ?2)")
     insertNew = try connection.prepare("INSERT OR IGNORE INTO state VALUES (?1, ?2)")
     deleteKey = try connection.prepare("DELETE FROM state WHERE k = ?1")
@@ -107,7 +112,7 @@ final class StateFile {
     selectVersion = try connection.prepare(Self.selectVersion)
     updateVersion = try connection.prepare("UPDATE version SET step = ?1, checkpoint = ?2")
     pageCount = try connection.prepare("PRAGMA page_count")
-    freePageCount = try connection.prepare("PRAGMA freelist_count")
+    try trees.load(forWriting: true)
     _ = try version()
     try loadRowCount()
   }
@@ -123,9 +128,11 @@ final class StateFile {
   func commit(_ version: StateVersion) throws(SQLError) {
     try begin()
     if Invariants.isEnabled { checkInvariants() }
-    sqlite3_reset(select)
+    reader.releaseValue()
+    try moveLargeKeyspaces()
+    try trees.save()
     try version.withStored { entry throws(SQLError) in
-      try connection.start(updateVersion, entry.key, storedValue(of: entry))
+      try connection.start(updateVersion, entry.key, connection.storedValue(of: entry))
     }
     try connection.step(updateVersion)
     // Quotas do not count the log, so it stays in proportion to the state: between 1 and 32 MiB.
@@ -140,39 +147,59 @@ final class StateFile {
     try StateVersion(selectedBy: selectVersion, on: connection)
   }
 
+  /// Does not count the replaced entries that merge trees still hold, so that a deletion frees space at once.
   func size() throws(SQLError) -> StateSize {
-    let pages = try connection.integer(pageCount) - connection.integer(freePageCount)
-    return StateSize(bytes: pages * pageBytes, rows: rowCount)
+    StateSize(bytes: try connection.usedBytes() - trees.overheadBytes, rows: rowCount)
+  }
+
+  /// Frees the caches.
+  func releaseMemory() {
+    sqlite3_db_release_memory(connection.handle)
+    for tree in trees.all { tree.releaseMemory() }
+  }
+
+  // MARK: Large keyspaces
+
+  /// Declares that the keys with this first byte are mostly read one at a time, and never with SQL on `connection`.
+  /// They then move to a merge tree when they become large. Call it before the first write or replay.
+  func allowMergeTree(for keyspace: UInt8) { trees.allow(keyspace) }
+
+  private func moveLargeKeyspaces() throws(SQLError) {
+    try trees.moveEntries(from: reader) { keys throws(SQLError) in
+      defer { withExtendedLifetime(keys) {} }
+      try applyToTable(.deleteRange, keys.start.rawBytes, keys.end.rawBytes)
+    }
   }
 
   // MARK: Entries
 
   /// Returns a value that is valid until the next `get` or write.
-  func get(_ key: RawBytes) throws(SQLError) -> RawBytes? {
-    try connection.start(select, key)
-    return try connection.step(select) ? connection.entry(of: select).value : nil
-  }
+  func get(_ key: RawBytes) throws(SQLError) -> RawBytes? { try reader.get(key) }
 
   /// Visits the entries from `start` to before `end` in order, until `body` returns false. `body` may call `get`, but
   /// must not write or start another scan.
   func scan(
     from start: RawBytes, to end: RawBytes, _ body: (StateEntry) throws(SQLError) -> Bool
   ) throws(SQLError) {
-    defer { sqlite3_reset(selectRange) }
-    try connection.start(selectRange, start, end)
-    while try connection.step(selectRange), try body(connection.entry(of: selectRange)) {}
+    try reader.scan(from: start, to: end, body)
   }
 
   func put(_ key: RawBytes, _ value: RawBytes) throws(SQLError) { try write(.put, key, value) }
 
   /// Saves the lookup before a `put`. Returns false and changes nothing if the key exists or the entry is large.
   func putIfNew(_ key: RawBytes, _ value: RawBytes) throws(SQLError) -> Bool {
-    let stored = storedValue(of: StateEntry(key: key, value: value))
+    if let tree = trees.tree(covering: key) {
+      guard try tree.write(key, value, onlyIfNew: true) else { return false }
+      if !isTemporary { changes.add(.put, key, value) }
+      return true
+    }
+    let stored = connection.storedValue(of: StateEntry(key: key, value: value))
     guard !Self.largeEntryBytes.contains(key.count + stored.count) else { return false }
     try connection.start(insertNew, key, stored)
-    sqlite3_reset(select)
+    reader.releaseValue()
     try connection.step(insertNew)
     guard sqlite3_changes(connection.handle) == 1 else { return false }
+    trees.notePutInTable(key, value)
     if !isTemporary { changes.add(.put, key, value) }
     return true
   }
@@ -182,8 +209,8 @@ final class StateFile {
   /// Deletes the entries from `start` to before `end`, and returns their number.
   @discardableResult
   func delete(from start: RawBytes, to end: RawBytes) throws(SQLError) -> Int {
-    try write(.deleteRange, start, end)
-    return Int(sqlite3_changes(connection.handle))
+    if !isTemporary { changes.add(.deleteRange, start, end) }
+    return try applyDeletion(from: start, to: end)
   }
 
   /// Deletes everything in one half of the file.
@@ -219,6 +246,7 @@ final class StateFile {
     if !isReplaying { try connection.execute(Self.replayCache) }
     isReplaying = true
     for block in blocks { try StateChanges.forEach(in: block, apply) }
+    try moveLargeKeyspaces()
     try loadRowCount()
   }
 
@@ -245,7 +273,7 @@ final class StateFile {
   }
 
   private func loadRowCount() throws(SQLError) {
-    defer { sqlite3_reset(select) }
+    defer { reader.releaseValue() }
     for index in rowCounts.indices {
       rowCounts[index] = Int(try number(at: Self.rowCountKeys[index]))
     }
@@ -262,10 +290,30 @@ final class StateFile {
   private func apply(_ operation: StateChanges.Operation, _ first: RawBytes, _ second: RawBytes)
     throws(SQLError)
   {
+    if operation == .deleteRange {
+      _ = try applyDeletion(from: first, to: second)
+    } else if let tree = trees.tree(covering: first) {
+      try tree.write(first, operation == .put ? second : nil)
+    } else {
+      if operation == .put { trees.notePutInTable(first, second) }
+      try applyToTable(operation, first, second)
+    }
+  }
+
+  private func applyDeletion(from start: RawBytes, to end: RawBytes) throws(SQLError) -> Int {
+    var count = 0
+    for tree in trees.trees(from: start, to: end) { count += try tree.delete(from: start, to: end) }
+    try applyToTable(.deleteRange, start, end)
+    return count + Int(sqlite3_changes(connection.handle))
+  }
+
+  private func applyToTable(
+    _ operation: StateChanges.Operation, _ first: RawBytes, _ second: RawBytes
+  ) throws(SQLError) {
     let (statement, large): (OpaquePointer?, OpaquePointer?)
     switch operation {
     case .put:
-      let value = storedValue(of: StateEntry(key: first, value: second))
+      let value = connection.storedValue(of: StateEntry(key: first, value: second))
       // The indexes on records need their values in `state`.
       if Self.largeEntryBytes.contains(first.count + value.count), first.count < value.count / 4,
         first.first.map({ $0 % StateBank.second.rawValue }) != Keyspace.records.rawValue
@@ -288,17 +336,9 @@ final class StateFile {
     if hasLargeEntries, large != insertLarge {
       try connection.start(large, first, operation == .deleteRange ? second : nil)
     }
-    sqlite3_reset(select)
+    reader.releaseValue()
     if hasLargeEntries { try connection.step(large) }
     try connection.step(statement)
-  }
-
-  /// Returns the checksum and the value, which are valid until the next call.
-  private func storedValue(of entry: StateEntry) -> RawBytes {
-    stored.clear()
-    stored.writeInteger(StateEntry.checksum(entry.key, entry.value), endianness: .little)
-    stored.writeBytes(entry.value)
-    return stored.rawBytes
   }
 }
 

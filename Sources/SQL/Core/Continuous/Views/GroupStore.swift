@@ -50,7 +50,12 @@ final class GroupStore {
   private var value = ByteBuffer()
 
   /// Creates a store of plain rows.
-  init(in state: StateFile) { (self.state, bank) = (state, state.bank) }
+  init(in state: StateFile) {
+    (self.state, bank) = (state, state.bank)
+    for keyspace in [Keyspace.rows, .hiddenGroups, .candidates, .keepTimes] {
+      state.allowMergeTree(for: keyspace.byte(in: bank))
+    }
+  }
 
   convenience init(
     for statement: ContinuousStatement, _ outline: ViewOutline, in state: StateFile,
@@ -62,6 +67,10 @@ final class GroupStore {
     keepMilliseconds = keepTimes.map { _ in keep ?? .max }
     hasHiddenGroups = !outline.having.isEmpty || statement.isOverTables
     self.hasDistinctValues = hasDistinctValues
+    // `keep` deletes a range of these values for each group, which is slow in a merge tree.
+    if hasDistinctValues, keep == nil {
+      state.allowMergeTree(for: Keyspace.distinctValues.byte(in: bank))
+    }
     top = try TopList(for: statement, outline, in: state, keepsDisplaced: true)
   }
 

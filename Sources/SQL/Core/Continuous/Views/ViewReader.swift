@@ -37,13 +37,13 @@ final class ViewFileReader {
 /// A connection whose first read pins the latest commit until `end`.
 private final class ViewSnapshot {
   let connection: StateConnection
-  private let selectKey, selectRange, selectVersion: OpaquePointer?
+  private let reader: StateReader
+  private let selectVersion: OpaquePointer?
 
   init(path: String) throws(SQLError) {
     connection = try StateConnection(path: path)
     try connection.execute("PRAGMA cache_size = -256; PRAGMA cell_size_check = ON")
-    selectKey = try connection.prepare(StateFile.selectKey)
-    selectRange = try connection.prepare(StateFile.selectRange)
+    reader = try StateReader(on: connection, MergeTreeTuning())
     selectVersion = try connection.prepare(StateFile.selectVersion)
   }
 
@@ -52,50 +52,48 @@ private final class ViewSnapshot {
   func read(_ selection: RowsRequest.Selection) throws(SQLError) -> RowsPage {
     if sqlite3_get_autocommit(connection.handle) != 0 { try connection.execute("BEGIN") }
     let version = try StateVersion(selectedBy: selectVersion, on: connection)
+    try reader.trees.load(forWriting: false)
     var page = RowsPage(rows: [], hasMore: false, version: version)
     let keys = KeyRange(.rows, in: try visibleBank())
     var start = keys.start
     let end = keys.end
     defer {
-      sqlite3_reset(selectKey)
-      sqlite3_reset(selectRange)
+      reader.releaseValue()
       withExtendedLifetime((start, end)) {}
     }
     switch selection {
     case .key(let key):
       start.writeImmutableBuffer(key)
-      try connection.start(selectKey, start.rawBytes)
-      if try connection.step(selectKey) { page.rows = [try row(of: selectKey)] }
+      if let value = try reader.get(start.rawBytes) {
+        page.rows = [row(of: StateEntry(key: start.rawBytes, value: value))]
+      }
     case .page(let after, let rowsMax, let bytesMax):
       if let after {
         // No key lies between a key and that key followed by a zero byte.
         start.writeImmutableBuffer(after)
         start.writeInteger(UInt8(0))
       }
-      try connection.start(selectRange, start.rawBytes, end.rawBytes)
       var bytes = 0
-      while try connection.step(selectRange) {
-        let row = try row(of: selectRange)
+      try reader.scan(from: start.rawBytes, to: end.rawBytes) { entry in
+        let row = row(of: entry)
         bytes += row.value.readableBytes + (row.key?.readableBytes ?? 0)
         page.hasMore = !page.rows.isEmpty && (page.rows.count >= rowsMax || bytes > bytesMax)
-        if page.hasMore { break }
-        page.rows.append(row)
+        if !page.hasMore { page.rows.append(row) }
+        return !page.hasMore
       }
     }
     return page
   }
 
   private func visibleBank() throws(SQLError) -> StateBank {
-    defer { sqlite3_reset(selectKey) }
-    try connection.start(selectKey, StatementSwitch.visibleKey.rawBytes)
-    guard try connection.step(selectKey) else { return .first }
-    var decoder = StateDecoder(try connection.entry(of: selectKey).value)
+    defer { reader.releaseValue() }
+    guard let value = try reader.get(StatementSwitch.visibleKey.rawBytes) else { return .first }
+    var decoder = StateDecoder(value)
     return StateBank(ofStatement: decoder.signed())
   }
 
-  private func row(of statement: OpaquePointer?) throws(SQLError) -> OutputRecord {
-    let entry = try connection.entry(of: statement)
-    return OutputRecord(
+  private func row(of entry: StateEntry) -> OutputRecord {
+    OutputRecord(
       key: ByteBuffer(bytes: entry.key.part(from: 1, to: entry.key.count)),
       value: ByteBuffer(bytes: GroupStore.row(in: entry.value)))
   }
