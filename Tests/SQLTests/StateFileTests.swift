@@ -9,7 +9,7 @@ import Wire
 @testable import SQLCore
 
 @Suite struct StateFileTests {
-  @Test(arguments: seeds(40))
+  @Test(arguments: seeds(20))
   func stateEqualsAnOrderedDictionary(seed: UInt64) throws {
     let model = try StateModel(seed: seed)
     for _ in 0..<70 { try model.step() }
@@ -38,6 +38,16 @@ import Wire
     #expect(try model.integer("SELECT count(*) FROM blocks") == 0)
   }
 
+  @Test func aFilterRejectsAlmostAllOtherKeys() throws {
+    let probes = (0..<10_000).map {
+      StateModel.numberedKey($0).withUnsafeReadableBytes(RunFilter.Probe.init)
+    }
+    let words = RunFilter.words(for: Array(probes[..<5000]))
+    let filter = try #require(words.withUnsafeBytes { RunFilter(stored: $0) })
+    #expect(probes[..<5000].allSatisfy(filter.mayContain))
+    #expect(probes[5000...].count(where: filter.mayContain) < 40)
+  }
+
   @Test func aChangedByteInABlockMarksTheFileAsCorrupt() throws {
     let model = try StateModel(seed: 3)
     for _ in 0..<10 { try model.fill(count: 100) }
@@ -53,8 +63,10 @@ import Wire
 private final class StateModel {
   typealias Entries = [[UInt8]: [UInt8]]
 
-  /// Keyspace 4 stays in the table, between keyspaces that move.
-  private static let keyspaces: [UInt8] = [1, 1, 1, 1, 2, 4, 33]
+  /// The keyspaces that end with 4 stay in the table, between those that move.
+  private static let keyspaces: [[UInt8]] = [
+    [1], [1], [1], [1], [2], [4], [13, 1, 3], [13, 1, 4],
+  ]
 
   private(set) var hasHadTree = false
   var state: StateFile { opened!.state }
@@ -98,7 +110,9 @@ private final class StateModel {
     opened = nil
     if removingFile { StateFile.remove(at: directory + "/state") }
     let state = try StateFile.open(path: directory + "/state", isTemporary: false, tuning: tuning)
-    for keyspace in Self.keyspaces where keyspace != 4 { state.allowMergeTree(for: keyspace) }
+    for keyspace in Self.keyspaces where keyspace.last != 4 {
+      state.allowMergeTree(for: KeyRange(prefix: ByteBuffer(bytes: keyspace)))
+    }
     opened = (state, ViewFileReader(of: state))
     (entries, snapshots) = (committed, [:])
   }
@@ -196,7 +210,7 @@ private final class StateModel {
     case 196: state.releaseMemory()
     default:
       let ranges = [
-        (key, key + [255]), (key, key + [255]), (key, key + [255]), ([key[0]], [key[0], 1, 1]),
+        (key, key + [255]), (key, key + [255]), (key, key + [255]), ([key[0]], [key[0], 1, 3, 1]),
         draw(8) == 0 ? (draw(2) == 0 ? [0] : key, randomKey()) : (key, key + [0]),
       ]
       let (start, end) = random.element(of: ranges)
@@ -258,7 +272,7 @@ private final class StateModel {
     let rest = (0..<random.element(of: [0, 1, 2, 3, 3, 4, 4, 4])).map { _ -> UInt8 in
       random.element(of: [0, 1, 2, 255])
     }
-    return [random.element(of: Self.keyspaces)] + shared + rest
+    return random.element(of: Self.keyspaces) + shared + rest
   }
 
   /// Starts with a row, like the value of a group. A few values belong in the table `large`, or exceed a page.

@@ -34,7 +34,7 @@ def build_view(groups: int) -> dict[str, float]:
         server.call("PUT", "/v1/streams/events", {})
         for batch in batches(groups):
             server.fetch("/v1/streams/events/records", batch, "application/x-ndjson")
-        cpu_before, (written_before, *_) = server.cpu_seconds(), counters(server, "io", "wchar")
+        cpu_before, (written_before, *_) = server.cpu_seconds(), counters(server, "io", "write_bytes")
         server.call("PUT", VIEW, {"sql": STATEMENT})
         wait_until_done(server, VIEW, groups)
         # This read follows the last commit of the state file.
@@ -43,7 +43,7 @@ def build_view(groups: int) -> dict[str, float]:
         status = server.call("GET", VIEW)
         if int(status["state_rows"]) != groups:
             raise RuntimeError(f"the view has {status['state_rows']} rows instead of {groups}")
-        by_server, *by_workers = counters(server, "io", "wchar")
+        by_server, *by_workers = counters(server, "io", "write_bytes")
         return {
             "cpu_us": cpu_seconds / groups * 1e6,
             "server_bytes": (by_server - written_before) / groups, "worker_bytes": sum(by_workers) / groups,

@@ -9,6 +9,7 @@ import pathlib
 import random
 import shutil
 import signal
+import sqlite3
 import threading
 import time
 
@@ -215,6 +216,34 @@ def test_the_journal_is_compacted_and_still_restores_the_rows(fresh, tmp_path):
     assert (view["kind"], view["name"]) == ("view", "texts.last") and int(view["journal"]["earliest"]) > 10
     shutil.rmtree(server.directory / "data/sql-state")
     assert rows(server.start(), "texts.last") == expected
+
+
+def test_a_state_that_has_moved_to_a_merge_tree_survives_a_crash_and_a_rebuild(fresh):
+    server = fresh().start()
+    server.create("texts")
+    create(server, "views", "texts.last", "SELECT k, count(*) AS n, last(text) AS text FROM texts GROUP BY k")
+    expected = {}
+
+    def write(keys):
+        records = [{"k": f"k{key}", "text": f"{len(expected):>20000}"} for key in keys]
+        append(server, "texts", records)
+        for record in records:
+            expected[record["k"]] = record | {"n": expected.get(record["k"], {"n": 0})["n"] + 1}
+
+    for first in range(6):
+        write(range(first, 600, 6))
+    assert rows(server, "texts.last") == expected
+    write(range(0, 700, 7))
+    server.kill()
+    assert rows(server.start(), "texts.last") == expected
+    assert server.get("/v1/views/texts.last/rows/k7").json == expected["k7"]
+    server.kill()
+    with contextlib.closing(sqlite3.connect(state_files(server)[0])) as file:
+        assert file.execute("SELECT count(*) FROM trees").fetchone() == (1,)
+    shutil.rmtree(server.directory / "data/sql-state")
+    server.start()
+    write(range(0, 700, 9))
+    assert rows(server, "texts.last") == expected
 
 
 def test_a_backup_under_load_restores_queries_that_continue(started, fresh, tmp_path):

@@ -160,9 +160,12 @@ final class StateFile {
 
   // MARK: Large keyspaces
 
-  /// Declares that the keys with this first byte are mostly read one at a time, and never with SQL on `connection`.
+  /// Declares that the keys of a keyspace are mostly read one at a time, and never with SQL on `connection`.
   /// They then move to a merge tree when they become large. Call it before the first write or replay.
-  func allowMergeTree(for keyspace: UInt8) { trees.allow(keyspace) }
+  /// - Parameter keyspace: All keys with a prefix of one to three bytes.
+  func allowMergeTree(for keyspace: KeyRange) {
+    keyspace.start.withUnsafeReadableBytes(trees.allow)
+  }
 
   private func moveLargeKeyspaces() throws(SQLError) {
     try trees.moveEntries(from: reader) { keys throws(SQLError) in

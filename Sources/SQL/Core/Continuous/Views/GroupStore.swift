@@ -53,7 +53,7 @@ final class GroupStore {
   init(in state: StateFile) {
     (self.state, bank) = (state, state.bank)
     for keyspace in [Keyspace.rows, .hiddenGroups, .candidates, .keepTimes] {
-      state.allowMergeTree(for: keyspace.byte(in: bank))
+      state.allowMergeTree(for: KeyRange(keyspace, in: bank))
     }
   }
 
@@ -69,7 +69,7 @@ final class GroupStore {
     self.hasDistinctValues = hasDistinctValues
     // `keep` deletes a range of these values for each group, which is slow in a merge tree.
     if hasDistinctValues, keep == nil {
-      state.allowMergeTree(for: Keyspace.distinctValues.byte(in: bank))
+      state.allowMergeTree(for: KeyRange(.distinctValues, in: bank))
     }
     top = try TopList(for: statement, outline, in: state, keepsDisplaced: true)
   }

@@ -74,13 +74,13 @@ final class BlockTable {
     let encoded = manifest.encoded
     defer { withExtendedLifetime(encoded) {} }
     let stored = connection.storedValue(of: StateEntry(key: .empty, value: encoded.rawBytes))
-    try start(replaceManifest, Int(manifest.keyspace), stored)
+    try start(replaceManifest, manifest.keyspace.number, stored)
     try connection.step(replaceManifest)
   }
 
-  func deleteManifest(of keyspace: UInt8) throws(SQLError) {
+  func deleteManifest(of keyspace: KeyPrefix) throws(SQLError) {
     sqlite3_reset(deleteManifest)
-    sqlite3_bind_int64(deleteManifest, 1, Int64(keyspace))
+    sqlite3_bind_int64(deleteManifest, 1, Int64(keyspace.number))
     try connection.step(deleteManifest)
   }
 

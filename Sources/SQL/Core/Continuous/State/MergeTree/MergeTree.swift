@@ -20,7 +20,9 @@ final class MergeTree {
 
   private let table: BlockTable
   private let tuning: MergeTreeTuning
-  private var buffer = WriteBuffer()
+  private var buffer = EntryBuffer()
+  /// What `get` has found in the runs since they last changed, because a write of the same key usually follows.
+  private var lookups = EntryBuffer()
   /// The size of the entries that the buffer has replaced or deleted.
   private var replacedBytes = 0
   private var isSaved = true
@@ -31,11 +33,11 @@ final class MergeTree {
 
   init(_ manifest: TreeManifest, in table: BlockTable, _ tuning: MergeTreeTuning) {
     (self.manifest, self.table, self.tuning) = (manifest, table, tuning)
-    keyspace = KeyRange(prefix: ByteBuffer(integer: manifest.keyspace))
+    keyspace = manifest.keyspace.keys
   }
 
   func covers(_ key: RawBytes) -> Bool {
-    key.first == manifest.keyspace && key.precedes(manifest.end.rawBytes)
+    !key.precedes(keyspace.start.rawBytes) && key.precedes(manifest.end.rawBytes)
   }
 
   /// Call this before writing. Without it, each lookup reads a block of every run.
@@ -58,17 +60,23 @@ final class MergeTree {
 
   /// Returns a value that is valid until the next `get`.
   func get(_ key: RawBytes) throws(SQLError) -> RawBytes? {
-    guard let found = try find(RunKey(key))?.value else { return nil }
+    guard let found = try find(RunKey(key), remembers: true)?.value else { return nil }
     value.clear()
     value.writeBytes(found)
     return value.rawBytes
   }
 
   /// Returns an entry that is valid until the next call or write.
-  private func find(_ key: RunKey) throws(SQLError) -> RunEntry? {
+  private func find(_ key: RunKey, remembers: Bool) throws(SQLError) -> RunEntry? {
     if let failure { throw failure }
-    if let entry = buffer.find(key) { return entry }
-    let probe = KeyFilter.Probe(key.bytes)
+    if let entry = buffer.find(key) ?? lookups.find(key) { return entry }
+    let entry = try findInRuns(key)
+    if remembers, lookups.byteCount < tuning.bufferBytesMax { lookups.add(key, entry?.value) }
+    return entry
+  }
+
+  private func findInRuns(_ key: RunKey) throws(SQLError) -> RunEntry? {
+    let probe = RunFilter.Probe(key.bytes)
     for run in manifest.runs where try run.find(key, probe, in: table, match: &match) {
       return RunEntry(startOf: match.rawBytes)
     }
@@ -98,7 +106,7 @@ final class MergeTree {
   {
     let key = RunKey(key)
     // This lookup keeps the size of the state exact.
-    let oldBytes = try find(key)?.liveBytes ?? 0
+    let oldBytes = try find(key, remembers: false)?.liveBytes ?? 0
     guard oldBytes == 0 ? value != nil : !onlyIfNew else { return false }
     manifest.liveBytes += buffer.add(key, value).liveBytes - oldBytes
     replacedBytes += oldBytes
@@ -144,6 +152,7 @@ final class MergeTree {
   /// Writes what the transaction has changed. A tree without entries removes itself, and returns false.
   func save() throws(SQLError) -> Bool {
     try flush()
+    lookups = EntryBuffer()
     guard !isSaved else { return true }
     isSaved = true
     if manifest.liveBytes > 0 {
@@ -164,7 +173,7 @@ final class MergeTree {
       try buffer.forEachInOrder { entry throws(SQLError) in try writer.add(entry) }
       try writer.finish()
       let bytes = max(tuning.mergeBytesMin, Self.mergeSpeed * max(run.byteCount, replacedBytes))
-      (buffer, replacedBytes) = (WriteBuffer(), 0)
+      (buffer, replacedBytes) = (EntryBuffer(), 0)
       manifest.startMerges(tuning)
       let targets = manifest.targets
       for target in manifest.runs where targets.contains(target.number) {
@@ -190,7 +199,7 @@ final class MergeTree {
   }
 
   private func changeRuns(_ body: () throws(SQLError) -> Void) throws(SQLError) {
-    isSaved = false
+    (isSaved, lookups) = (false, EntryBuffer())
     do throws(SQLError) {
       let bytesBefore = try table.connection.usedBytes()
       try body()

@@ -17,9 +17,11 @@ final class MergeTrees {
   private let selectFormat: OpaquePointer?
   private var table: BlockTable?
   /// For each keyspace that may move, the bytes put into the table `state` since its size was last checked.
-  private var writtenBytes = [Int?](repeating: nil, count: 256)
+  private var writtenBytes: [KeyPrefix: Int] = [:]
+  /// The length of those prefixes by their first byte, or 0.
+  private var prefixCounts = [UInt8](repeating: 0, count: 256)
   /// The keyspaces whose size should be checked.
-  private var due: Set<UInt8> = []
+  private var due: Set<KeyPrefix> = []
 
   init(on connection: StateConnection, _ tuning: MergeTreeTuning) throws(SQLError) {
     (self.connection, self.tuning) = (connection, tuning)
@@ -37,8 +39,11 @@ final class MergeTrees {
     shareFilterMemory()
   }
 
-  /// Lets the keys with this first byte move to a tree. Do not allow keys that SQL reads from the table `state`.
-  func allow(_ keyspace: UInt8) { writtenBytes[Int(keyspace)] = writtenBytes[Int(keyspace)] ?? 0 }
+  /// Lets a keyspace move to a tree. All prefixes that start with the same byte must have the same length.
+  func allow(_ prefix: RawBytes) {
+    prefixCounts[Int(prefix[0])] = UInt8(prefix.count)
+    writtenBytes[KeyPrefix(prefix), default: 0] += 0
+  }
 
   func tree(covering key: RawBytes) -> MergeTree? {
     all.isEmpty ? nil : all.first { $0.covers(key) }
@@ -54,9 +59,12 @@ final class MergeTrees {
   var overheadBytes: Int { all.reduce(0) { $0 + $1.manifest.fileBytes - $1.manifest.liveBytes } }
 
   func notePutInTable(_ key: RawBytes, _ value: RawBytes) {
-    guard let keyspace = key.first, let before = writtenBytes[Int(keyspace)] else { return }
-    let bytes = before + key.count + value.count
-    writtenBytes[Int(keyspace)] = bytes < tuning.tableBytesMax ? bytes : 0
+    let count = Int(prefixCounts[Int(key.first ?? 0)])
+    guard count > 0, count <= key.count else { return }
+    let keyspace = KeyPrefix(key.part(from: 0, to: count))
+    guard let index = writtenBytes.index(forKey: keyspace) else { return }
+    let bytes = writtenBytes.values[index] + key.count + value.count
+    writtenBytes.values[index] = bytes < tuning.tableBytesMax ? bytes : 0
     if bytes >= tuning.tableBytesMax { due.insert(keyspace) }
   }
 
@@ -67,7 +75,7 @@ final class MergeTrees {
   ) throws(SQLError) {
     while let keyspace = due.popFirst() {
       guard !all.contains(where: { $0.manifest.keyspace == keyspace }) else { continue }
-      let keys = KeyRange(prefix: ByteBuffer(integer: keyspace))
+      let keys = keyspace.keys
       defer { withExtendedLifetime(keys) {} }
       var bytes = 0
       let isSmall = try entries.scanTable(from: keys.start.rawBytes, to: keys.end.rawBytes) {
@@ -102,13 +110,13 @@ final class MergeTrees {
     }
   }
 
-  private func addTree(for keyspace: UInt8) throws(SQLError) {
+  private func addTree(for keyspace: KeyPrefix) throws(SQLError) {
     if table == nil {
       try connection.execute("\(BlockTable.schema); PRAGMA user_version = \(Self.format)")
     }
     let table = try openTable()
     all.append(MergeTree(TreeManifest(keyspace: keyspace), in: table, tuning))
-    all.sort { $0.manifest.keyspace < $1.manifest.keyspace }
+    all.sort { $0.manifest.keyspace.number < $1.manifest.keyspace.number }
     shareFilterMemory()
   }
 

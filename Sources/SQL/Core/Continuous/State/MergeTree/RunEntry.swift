@@ -10,7 +10,23 @@ struct RunEntry {
   let encoded: RawBytes
 
   /// Decodes the entry with which `bytes` start.
+  @inline(always)
   init(startOf bytes: RawBytes) {
+    // Most entries have two lengths of one byte each.
+    guard bytes.count > 2, bytes[1] < 0x80, case let keyEnd = 2 + Int(bytes[1]),
+      keyEnd < bytes.count,
+      bytes[keyEnd] < 0x80, case let end = keyEnd + 1 + Int(bytes[keyEnd]), end <= bytes.count
+    else {
+      self = RunEntry(startOfLong: bytes)
+      return
+    }
+    key = RunKey(bytes.part(from: 2, to: keyEnd))
+    let isPut = bytes[0] == StateChanges.Operation.put.rawValue
+    value = isPut ? bytes.part(from: keyEnd + 1, to: end) : nil
+    encoded = bytes.part(from: 0, to: end)
+  }
+
+  private init(startOfLong bytes: RawBytes) {
     var decoder = StateDecoder(bytes)
     let (operation, key, value) = (decoder.byte(), decoder.sized(), decoder.sized())
     self.key = RunKey(key)
@@ -31,9 +47,10 @@ struct RunEntry {
 /// A borrowed key, which is comparable with other keys of the same keyspace.
 struct RunKey {
   let bytes: RawBytes
-  /// The eight bytes after the keyspace, padded with zeros.
+  /// The eight bytes after the first one, padded with zeros.
   private var head: UInt64 = 0
 
+  @inline(always)
   init(_ bytes: RawBytes) {
     self.bytes = bytes
     if bytes.count > 8 {

@@ -12,7 +12,7 @@ final class SortedRun {
     let filterBytes: Int
     /// Whether the filter fits into the memory for filters.
     var usesFilter = false
-    var filter: KeyFilter?
+    var filter: RunFilter?
 
     init(last: RawBytes, filterBytes: Int) {
       storage = ByteBuffer(bytes: last)
@@ -43,7 +43,7 @@ final class SortedRun {
   }
 
   /// Returns whether the run has an entry for the key, and if so replaces the contents of `match` with it.
-  func find(_ key: RunKey, _ probe: KeyFilter.Probe, in table: BlockTable, match: inout ByteBuffer)
+  func find(_ key: RunKey, _ probe: RunFilter.Probe, in table: BlockTable, match: inout ByteBuffer)
     throws(SQLError) -> Bool
   {
     if floor.readableBytes > 0, key.bytes.precedes(floor.rawBytes) { return false }
@@ -97,7 +97,7 @@ final class SortedRun {
     self.segments = segments
   }
 
-  private func mayContain(_ key: RunKey, _ probe: KeyFilter.Probe, in table: BlockTable)
+  private func mayContain(_ key: RunKey, _ probe: RunFilter.Probe, in table: BlockTable)
     throws(SQLError) -> Bool
   {
     guard let count = segments?.count else { return true }
@@ -109,7 +109,7 @@ final class SortedRun {
     guard low < count else { return false }
     if let filter = segments?[low].filter { return filter.mayContain(probe) }
     guard segments?[low].usesFilter == true else { return true }
-    let filter = try table.read(run: -number, from: key.bytes) { KeyFilter(stored: $0.value) }
+    let filter = try table.read(run: -number, from: key.bytes) { RunFilter(stored: $0.value) }
     segments?[low].filter = filter
     return filter?.mayContain(probe) ?? true
   }
@@ -124,7 +124,7 @@ final class SortedRun {
     private var block = ByteBuffer()
     private var last = ByteBuffer()
     /// One for each key of the current segment.
-    private var probes: [KeyFilter.Probe] = []
+    private var probes: [RunFilter.Probe] = []
 
     init(appendingTo run: SortedRun, in table: BlockTable, _ tuning: MergeTreeTuning) {
       (self.run, self.table, self.tuning) = (run, table, tuning)
@@ -139,14 +139,14 @@ final class SortedRun {
       block.writeBytes(entry.encoded)
       last.clear()
       last.writeBytes(key)
-      probes.append(KeyFilter.Probe(key))
+      probes.append(RunFilter.Probe(key))
     }
 
     /// Ends the current block and segment.
     mutating func finish() throws(SQLError) {
       guard !probes.isEmpty else { return }
       try endBlock()
-      let filter = KeyFilter.words(for: probes).withUnsafeBytes { ByteBuffer(bytes: $0) }
+      let filter = RunFilter.words(for: probes).withUnsafeBytes { ByteBuffer(bytes: $0) }
       defer { withExtendedLifetime(filter) {} }
       try table.add(run: -run.number, last: last.rawBytes, data: filter.rawBytes)
       run.segments?.append(Segment(last: last.rawBytes, filterBytes: filter.readableBytes))

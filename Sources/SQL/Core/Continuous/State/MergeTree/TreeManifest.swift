@@ -29,6 +29,24 @@ struct MergeTreeTuning {
   }
 }
 
+/// The first one to three bytes of a key, which identify its keyspace.
+struct KeyPrefix: Hashable {
+  /// The bytes in big-endian order, padded to three.
+  private(set) var number = 0
+  let count: Int
+
+  init(_ bytes: RawBytes) {
+    precondition(bytes.count <= 3, "the prefix is too long")
+    count = bytes.count
+    for index in 0..<count { number |= Int(bytes[index]) << (16 - 8 * index) }
+  }
+
+  var keys: KeyRange {
+    let bytes = (0..<count).map { UInt8(truncatingIfNeeded: number >> (16 - 8 * $0)) }
+    return KeyRange(prefix: ByteBuffer(bytes: bytes))
+  }
+}
+
 /// Invariants:
 ///
 /// - For each key, a run that comes earlier in `runs` has the newer entry.
@@ -38,7 +56,7 @@ struct TreeManifest {
   /// The number of runs that are not being merged, above which small neighbours are merged whatever their sizes.
   private static let idleRunsMax = 40
 
-  let keyspace: UInt8
+  let keyspace: KeyPrefix
   /// The tree has the keys of its keyspace before this one. The others are still in the table `state`.
   var end: ByteBuffer
   /// The sum of `RunEntry.liveBytes` over the newest entry of each key.
@@ -48,18 +66,19 @@ struct TreeManifest {
   var runs: [SortedRun] = []
   private var runsCreated = 0
 
-  init(keyspace: UInt8) { (self.keyspace, end) = (keyspace, ByteBuffer(integer: keyspace)) }
+  init(keyspace: KeyPrefix) { (self.keyspace, end) = (keyspace, keyspace.keys.start) }
 
   init(stored: RawBytes) {
     var decoder = StateDecoder(stored)
-    (keyspace, end) = (decoder.byte(), ByteBuffer(bytes: decoder.sized()))
+    (keyspace, end) = (KeyPrefix(decoder.sized()), ByteBuffer(bytes: decoder.sized()))
     (liveBytes, fileBytes) = (Int(decoder.signed()), Int(decoder.signed()))
     runsCreated = Int(decoder.signed())
     while !decoder.isAtEnd { runs.append(SortedRun(from: &decoder)) }
   }
 
   var encoded: ByteBuffer {
-    var buffer = ByteBuffer(integer: keyspace)
+    var buffer = ByteBuffer()
+    keyspace.keys.start.withUnsafeReadableBytes { buffer.writeSized($0) }
     buffer.writeSized(end.rawBytes)
     for field in [liveBytes, fileBytes, runsCreated] { buffer.writeSigned(Int64(field)) }
     for run in runs { run.write(into: &buffer) }
@@ -72,7 +91,7 @@ struct TreeManifest {
   /// Adds an empty run, whose number no other run in the file has.
   mutating func insertRun(at index: Int) -> SortedRun {
     runsCreated += 1
-    runs.insert(SortedRun(number: runsCreated << 8 | Int(keyspace)), at: index)
+    runs.insert(SortedRun(number: runsCreated << 24 | keyspace.number), at: index)
     return runs[index]
   }
 

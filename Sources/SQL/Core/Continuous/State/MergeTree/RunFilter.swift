@@ -4,7 +4,7 @@ import Wire
 
 /// Each key sets up to six bits of one 64-bit word, so a test touches one cache line. With four keys per word, about one
 /// test in 250 is a false positive. The words are on SQLite's heap, so that the worker's memory limit counts them.
-final class KeyFilter {
+final class RunFilter {
   struct Probe {
     private let position: UInt32
     fileprivate let bits: UInt64
@@ -18,7 +18,7 @@ final class KeyFilter {
       self.bits = bits.littleEndian
     }
 
-    fileprivate func word(of count: Int) -> Int { Int(UInt64(position) &* UInt64(count) >> 32) }
+    fileprivate func word(of count: Int) -> Int { Int((UInt64(position) &* UInt64(count)) >> 32) }
   }
 
   private let words: UnsafeMutableBufferPointer<UInt64>

@@ -1,9 +1,9 @@
-// The changes of a merge tree that are not in a sorted run yet.
+// Entries of a merge tree in memory.
 import NIOCore
 import Wire
 
 /// A hash table with linear probing, which keeps the latest entry of each key and allocates nothing per entry.
-struct WriteBuffer {
+struct EntryBuffer {
   private var entries = ByteBuffer()
   /// The positions in `entries`, or -1. The count is zero or a power of two, and at most half of the slots are used.
   private var slots: [Int32] = []
@@ -19,6 +19,7 @@ struct WriteBuffer {
     return entry(at: position)
   }
 
+  @discardableResult
   mutating func add(_ key: RunKey, _ value: RawBytes?) -> RunEntry {
     if 2 * count >= slots.count { grow() }
     let slot = slot(of: key)
