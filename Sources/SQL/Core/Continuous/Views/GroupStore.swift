@@ -52,6 +52,9 @@ final class GroupStore {
   /// Creates a store of plain rows.
   init(in state: StateFile, scope: KeyScope? = nil) {
     (self.state, self.scope) = (state, scope ?? KeyScope(bank: state.bank))
+    for keyspace in [Keyspace.rows, .hiddenGroups, .candidates, .keepTimes] {
+      state.allowMergeTree(for: self.scope[keyspace])
+    }
   }
 
   convenience init(
@@ -65,6 +68,10 @@ final class GroupStore {
     keepMilliseconds = keepTimes.map { _ in keep ?? .max }
     hasHiddenGroups = !outline.having.isEmpty || statement.isOverTables
     self.hasDistinctValues = hasDistinctValues
+    // `keep` deletes a range of these values for each group, which is slow in a merge tree.
+    if hasDistinctValues, keep == nil {
+      state.allowMergeTree(for: KeyRange(.distinctValues, in: bank))
+    }
     top = try TopList(for: statement, outline, in: state, keepsDisplaced: true)
   }
 
