@@ -25,6 +25,8 @@ SPECIAL_STATEMENTS = (
     "SELECT a.id, (SELECT b.s FROM b WHERE b.ref = a.ref GROUP BY b.s ORDER BY count(*) DESC, b.s LIMIT 1) AS n FROM a",
     "SELECT (SELECT count(*) FROM a) AS x, (SELECT sum(v) FROM p) AS y",
     "SELECT 'a' AS k, count(*) AS n FROM a UNION ALL SELECT 'p', count(*) FROM p",
+    "SELECT a.id FROM a WHERE a.id BETWEEN (SELECT min(b.id) + 1 FROM b) AND (SELECT avg(p.id) FROM p)",
+    "SELECT a.id FROM a LEFT JOIN b ON a.id = b.id WHERE coalesce(b.id, 9) > (SELECT avg(p.id) FROM p)",
     "SELECT DISTINCT 1 AS x FROM a WHERE v > 1",
     "SELECT DISTINCT ref FROM a ORDER BY ref DESC LIMIT 2",
     "SELECT id, v FROM a UNION ALL SELECT id, v FROM p ORDER BY v DESC, 1 LIMIT 3",

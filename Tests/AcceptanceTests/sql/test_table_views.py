@@ -166,10 +166,9 @@ def test_change_data_without_a_table_causes_a_warning(server):
 def test_statements_that_cannot_follow_tables_are_rejected(server):
     for settings, advice in [
         ({"sql": "SELECT count(*) FROM a JOIN b ON a.id = b.id", "tables": ["a"]}, "List b in `tables`"),
-        ({"sql": "SELECT count(*) FROM a FULL JOIN b ON a.id = b.id", "tables": ["a", "b"]}, "LEFT JOIN"),
+        ({"sql": "SELECT count(*) FROM a FULL JOIN b ON a.id = b.id", "tables": ["a", "b"]}, "`refresh`"),
         ({"sql": "SELECT count(*) FROM a t", "tables": ["t"]}, "not its alias"),
         ({"sql": "SELECT v FROM a GROUP BY v", "tables": ["a"], "keep": "1h"}, "no `keep`"),
-        ({"sql": "SELECT v FROM a ORDER BY id LIMIT 1"}, "result columns"),
         ({"sql": "SELECT v FROM a ORDER BY v LIMIT 1", "per": "id"}, "`per` names id"),
     ]:
         response = server.request("PUT", "/v1/views/v", settings)

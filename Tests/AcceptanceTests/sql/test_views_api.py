@@ -50,7 +50,7 @@ def test_a_view_is_created_once_listed_and_deleted_with_its_stream(server, strea
 
 @pytest.mark.parametrize("fields, code, words", [
     ({"sql": None}, "missing_field", "/sql"),
-    ({"sql": "SELECT user, count(*) FROM {} GROUP BY user ORDER BY 2"}, "invalid_sql", "ORDER BY"),
+    ({"sql": "SELECT user, median(cents) FROM {} GROUP BY user"}, "invalid_sql", "`refresh`"),
     ({"sql": "SELECT user, count(*) FROM absent GROUP BY user"}, "sql_unknown_stream", "absent"),
     ({"kep": "1d"}, "unknown_field", "keep"),
     ({"keep": "soon"}, "bad_value", "/keep"),
