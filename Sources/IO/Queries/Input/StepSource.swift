@@ -109,7 +109,7 @@ package final class StepSource {
     feed = InputFeed(engine: engine, on: executor)
     planner = StepPlanner(
       definition, plan, at: position, isBounded: endsAtTails, now: clock.monotonic)
-    guard definition.time != nil || definition.keepMilliseconds != nil, !endsAtTails else { return }
+    guard definition.time != nil || definition.expiresGroups, !endsAtTails else { return }
     gate = WatermarkGate(
       zip(streams, plan.inputs).map { $1.role == .latest ? nil : $0 },
       definition, services: services, on: executor)
@@ -184,6 +184,13 @@ package final class StepSource {
     if hasChanged { executor.execute { awake(()) } }
   }
 
+  /// Has a view with `refresh` or `now()` bring its rows up to date without waiting for its timer.
+  func demand(_ wanted: Freshness) {
+    guard isStarted, planner.demand(wanted) else { return }
+    let awake = executor.confine { [weak self] (_: Void) in self?.awake() }
+    executor.execute { awake(()) }
+  }
+
   /// Stops following the inputs. Pending calls get no reply.
   package func stop() {
     isStopped = true
@@ -241,6 +248,7 @@ package final class StepSource {
       feed.changed = { [weak self] in self?.awake() }
       allShards.forEach(feed.follow)
     }
+    planner.refreshAfterBacklog(upTo: tails)
     plan()
   }
 
@@ -300,12 +308,8 @@ package final class StepSource {
   /// Whether the current statement's inputs may be within a commit after `batches`.
   private func isPartial(after batches: [ContinuousStep.Batch]) -> Bool {
     guard let cut else { return false }
-    var reached = position
-    for batch in batches {
-      reached[InputShard(input: batch.input, shard: batch.records.shard)] =
-        batch.records.range.upperBound
-    }
-    return !cut.isComplete || !reached.hasReached(Array(cut.offsets.prefix(currentInputCount)))
+    return !cut.isComplete
+      || !position.after(batches).hasReached(Array(cut.offsets.prefix(currentInputCount)))
   }
 
   private func readSources(at now: StepPlanner.Now) {
