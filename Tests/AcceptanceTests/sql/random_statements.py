@@ -95,7 +95,11 @@ class StatementGenerator:
         return self.with_definitions(sql)
 
     def with_definitions(self, sql):
-        return f"WITH {', '.join(self.definitions.values())} {sql}" if self.definitions else sql
+        used = []
+        for name, definition in reversed(self.definitions.items()):
+            if re.search(rf"\b{name}\b", " ".join([*used, sql])):
+                used.insert(0, definition)
+        return f"WITH {', '.join(used)} {sql}" if used else sql
 
     def chance(self, probability):
         return self.rng.random() < probability
@@ -127,7 +131,8 @@ class StatementGenerator:
     def projection(self, first):
         sources, clauses = self.from_where(first)
         distinct = "DISTINCT " if self.chance(0.2) else ""
-        if first.has_known_columns and self.chance(0.25):
+        # A common table expression with a list of columns rejects any `*` in a SELECT that reads a stream.
+        if all(source.has_known_columns for source in sources) and self.chance(0.3):
             return f"SELECT {distinct}{f'{first.alias}.' if len(sources) > 1 else ''}* {clauses}"
         return f"SELECT {distinct}{self.results(self.value(column, sources) for column in COLUMNS)} {clauses}"
 
@@ -280,7 +285,7 @@ class StatementGenerator:
             sides = [self.pick(["{}.v", "{}.ref", "{}.id - 1", "coalesce({}.v, 0)"], outer),
                      f"(SELECT {self.pick(NUMERIC_AGGREGATES, inner)} {clauses}){self.rng.choice(['', ' - 1'])}"]
         self.rng.shuffle(sides)
-        return self.rng.choice([" < ", " <= ", " > ", " >= "]).join(sides)
+        return self.rng.choice([" < ", " <= ", " > ", " >= ", " = ", " <> "]).join(sides)
 
     def scalar(self, outer):
         if outer and self.chance(0.15):

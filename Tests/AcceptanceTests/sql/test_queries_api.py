@@ -109,6 +109,15 @@ def test_live_statements_emit_changes_and_close_the_windows_of_a_quiet_stream(se
         assert line()["value"] == {"n": 1}
 
 
+def test_a_live_statement_with_the_clock_binds_each_of_its_parameters(server, stream):
+    append(server, stream, [{"k": "a"}, {"k": "b"}, {"k": "a"}])
+    sql = f'SELECT count(*) + ? AS n FROM "{stream}" WHERE _time > now() - ? AND k = ?'
+    with live(server, {"sql": sql, "params": [10, 3_600_000, "a"]}) as line:
+        assert list(iter(line, {"ready": {}}))[-1]["value"] == {"n": 12}
+        append(server, stream, [{"k": "b"}, {"k": "a"}])
+        assert line()["value"] == {"n": 13}
+
+
 def test_live_statements_are_limited_and_release_their_slot(fresh):
     server = fresh().start()
     server.create("s")

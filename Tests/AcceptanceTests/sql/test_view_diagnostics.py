@@ -1,0 +1,56 @@
+"""A view binds unqualified names, warns about growing state, and recovers from a failed refresh."""
+
+import pytest
+
+from sql_results import run
+from support.query_api import append, change, create, rows, wait_for
+
+
+@pytest.fixture
+def server(fresh):
+    server = fresh().start()
+    for name in ("accounts", "payments", "events"):
+        server.create(name)
+    change(server, "accounts", [(1, {"id": 1, "name": "Ada"}), (2, {"id": 2, "name": "Bob"})])
+    append(server, "payments", [{"account": 1, "amount": amount, "at": 0, "paid": True} for amount in (5, 7)])
+    return server
+
+
+def test_unqualified_names_can_belong_to_a_subquery_without_a_name(server):
+    sql = ("SELECT name, total FROM accounts a JOIN (SELECT account, sum(amount) total FROM payments GROUP BY 1) "
+           "ON account = a.id")
+    create(server, "views", "v", sql, tables=["accounts"])
+    assert list(rows(server, "v").values()) == [{"name": "Ada", "total": 12}]
+    assert run(server, sql)["rows"] == [["Ada", 12]]
+
+
+def test_a_name_that_an_empty_input_could_have_is_rejected(server):
+    sql = "SELECT name FROM accounts WHERE NOT EXISTS (SELECT 1 FROM events WHERE account = id)"
+    response = server.request("PUT", "/v1/views/v", {"sql": sql, "tables": ["accounts"]})
+    assert response.status == 422 and "ambiguous" in response.json["detail"], response
+    append(server, "events", [{"account": 1}])
+    create(server, "views", "v", sql, tables=["accounts"])
+    assert list(rows(server, "v").values()) == [{"name": "Bob"}]
+
+
+def test_a_view_warns_unless_the_clock_limits_the_records_that_it_stores(server):
+    for index, (condition, grows) in enumerate([
+        ("at < now()", True), ("NOT (at < now() - ms('1d')) OR paid", True), ("at > now() - ms('1d')", False),
+    ]):
+        create(server, "views", f"v{index}", f"SELECT count(*) AS n FROM payments WHERE {condition}")
+        rows(server, f"v{index}")
+        assert ("for good" in str(server.get(f"/v1/views/v{index}").json["warnings"])) == grows, condition
+
+
+def test_a_failed_refresh_cannot_be_skipped_and_succeeds_once_the_row_is_corrected(server):
+    create(server, "views", "v", "SELECT median(abs(id)) AS middle FROM accounts", tables=["accounts"], refresh="1s")
+    before = rows(server, "v")
+    change(server, "accounts", [(3, {"id": -2**63})])
+    failure = wait_for(server, "/v1/views/v", lambda status: status["state"] == "failed")["last_error"]
+    assert "overflow" in failure["message"] and "skip=true" not in failure["message"]
+    server.request("POST", "/v1/views/v:resume?skip=true")
+    wait_for(server, "/v1/views/v", lambda status: status["state"] == "failed" and status["last_error"] != failure)
+    assert {item["key"]: item["value"] for item in server.get("/v1/views/v/rows").json["items"]} == before
+    change(server, "accounts", [(3, {"id": 3})])
+    assert server.request("POST", "/v1/views/v:resume").status == 200
+    assert list(rows(server, "v").values()) == [{"middle": 2}]
