@@ -36,7 +36,7 @@ Environment variables:
     SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)
     SQL_RECORDS    Number of records that its scan and latency parts query (default: 2000000)
     SQL_READERS    Number of readers in its fanout part (default: 2000)
-    NEXMARK_EVENTS        Number of events (default: 3000000)
+    NEXMARK_EVENTS        Number of events (default: 1000000)
     NEXMARK_QUERIES       Queries to run, such as q1,q5 (default: all that are supported)
     VIEW_PARTS            Parts of the views benchmark to run (default: latency,fanout,recovery,takeover,memory)
     VIEW_APPENDS          Number of appends in its latency part (default: 2000)

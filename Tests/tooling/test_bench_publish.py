@@ -80,8 +80,9 @@ def test_results_without_a_definite_commit_are_rejected(root, commit):
 
 
 def test_the_nexmark_mean_excludes_a_query_that_is_too_short_to_measure(root):
-    seconds = {"q0, Millrace": 2, "q0, Flink": 1, "q8, Millrace": 1, "q8, Flink": 0.01}
+    seconds = {"q0, Millrace": 2, "q0, Flink": 1, "q8, Millrace": 1, "q8, Flink": 0.01,
+               "q0, durable Flink": 4, "q8, durable Flink": 1}
     save(root, "nexmark", {label: [{"cpu_seconds": value, "events": 1000}] for label, value in seconds.items()})
     assert publish(root).returncode == 0
     page = (root / "docs/performance.md").read_text()
-    assert "| 500 events per CPU-second" in page and "or output: 1,000 |" in page
+    assert "| 500 events per CPU-second" in page and "or output: 1,000" in page and "file sink: 250 |" in page

@@ -1,8 +1,10 @@
 """Apache Flink in one local process, which runs SQL over the files of Nexmark."""
 import collections
 import contextlib
+import json
 import os
 import pathlib
+import shutil
 import socket
 import subprocess
 import sys
@@ -23,6 +25,7 @@ class Flink:
             sys.exit("Flink is not installed in bench/.venv. Run bench/deps.sh.")
         hosts = directory / "hosts"  # Replaces DNS.
         hosts.write_text(f"127.0.0.1 localhost {socket.gethostname()}\n")
+        self.durable = directory / "durable"
         self.log = directory / "flink.log"
         opened = [f"--add-opens=java.base/java.{name}=ALL-UNNAMED" for name in ("lang", "util", "time", "nio")]
         with self.log.open("w") as log:
@@ -30,7 +33,7 @@ class Flink:
                 ["taskset", "-c", settings.BOTH_CORES, "java", "-Xms6g", "-Xmx6g", "-XX:+UseSerialGC",
                  "-XX:-UseDynamicNumberOfCompilerThreads", f"-Djava.io.tmpdir={directory}",
                  f"-Djdk.net.hosts.file={hosts}", *opened, "-cp", ":".join(map(str, jars)),
-                 settings.BENCH / "peers/RunFlink.java"],
+                 settings.BENCH / "peers/RunFlink.java", self.durable],
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
 
     def __enter__(self) -> Self:
@@ -78,9 +81,24 @@ class Flink:
             rows[change[3:-1]] += 1 if change[0] == "+" else -1
         return rows
 
-    def cost(self, query: str, data: pathlib.Path) -> float:
-        """Returns the CPU seconds of a job that discards its result."""
+    def written_rows(self, query: str, data: pathlib.Path) -> collections.Counter[str]:
+        """Like `rows`, but from the committed files of a job with checkpoints."""
+        self.cost(query, data, is_durable=True)
+        if not any((self.durable / "checkpoints").glob("*")):
+            raise RuntimeError(f"Flink created no checkpoint directory for {query}")
+        rows: collections.Counter[str] = collections.Counter()
+        for part in (self.durable / "output").glob("part-*"):
+            for record in map(json.loads, part.read_text().splitlines()):
+                changes = [(record["before"], -1), (record["after"], 1)] if "op" in record else [(record, 1)]
+                for row, count in changes:
+                    if row is not None:
+                        rows[", ".join(map(str, row.values()))] += count
+        return rows
+
+    def cost(self, query: str, data: pathlib.Path, is_durable: bool) -> float:
+        """Returns the CPU seconds of a job that has checkpoints and writes files, or else discards its result."""
         self._use(data)
+        shutil.rmtree(self.durable, ignore_errors=True)
         before = self._cpu_seconds()
-        self._execute("blackhole", query)
+        self._execute("filesystem" if is_durable else "blackhole", query)
         return self._cpu_seconds() - before

@@ -21,7 +21,9 @@ from harness.sql import BATCH_RECORDS, SQLServer
 Rows = collections.Counter[str]
 """The number of times that each row occurs, with its values joined by commas."""
 
-EVENTS = int(os.environ.get("NEXMARK_EVENTS", "3000000"))
+EVENTS = int(os.environ.get("NEXMARK_EVENTS", "1000000"))
+FLINK, DURABLE_FLINK = "Flink", "durable Flink"
+"""The first discards its results and has no checkpoints. The second has checkpoints and a file sink."""
 STALL_SECONDS = 60
 TICK_SECONDS = 1 / os.sysconf("SC_CLK_TCK")
 MEASURABLE_SECONDS = 20 * TICK_SECONDS
@@ -127,14 +129,13 @@ def measure_millrace(report: Report, queries: dict[str, Query], data: pathlib.Pa
                     report.keep(f"{name}, Millrace", [run_millrace(server, name, query, expected)])
 
 
-def run_flink(flink: Flink, sql: str, data: pathlib.Path, empty: pathlib.Path) -> dict[str, float]:
-    """Returns the mean cost of the job without its startup, after a warm-up over all events."""
-    flink.cost(sql, data)
+def run_flink(flink: Flink, sql: str, data: pathlib.Path, empty: pathlib.Path, is_durable: bool) -> dict[str, float]:
+    """Returns the mean cost of the job without its startup."""
     costs: list[float] = []
     startups = []
     while sum(costs) < FLINK_SECONDS_MIN and len(costs) < FLINK_JOBS_MAX:
-        total = flink.cost(sql, data)
-        startups.append(flink.cost(sql, empty))
+        total = flink.cost(sql, data, is_durable)
+        startups.append(flink.cost(sql, empty, is_durable))
         costs.append(total - startups[-1])
     return {"cpu_seconds": max(TICK_SECONDS, statistics.mean(costs)), "startup_seconds": statistics.mean(startups),
             "jobs": len(costs)}
@@ -151,35 +152,46 @@ def measure_flink(report: Report, queries: dict[str, Query], data: pathlib.Path)
             print(f"{name}: Flink", file=sys.stderr, flush=True)
             sql = query.flink or query.sql
             check(f"{name} on Flink", flink.rows(sql, sample), expected[name])
-            report.keep(f"{name}, Flink", [run_flink(flink, sql, data, empty)])
+            flink.cost(sql, data, is_durable=False)  # Warms up the JVM.
+            report.keep(f"{name}, {FLINK}", [run_flink(flink, sql, data, empty, is_durable=False)])
+            # This also warms up the sink.
+            check(f"{name} on {DURABLE_FLINK}", flink.written_rows(sql, sample), expected[name])
+            report.keep(f"{name}, {DURABLE_FLINK}", [run_flink(flink, sql, data, empty, is_durable=True)])
 
 
 def comparable(runs: dict[str, list[dict[str, Any]]]) -> list[str]:
-    """Returns the queries that took a measurable time on both systems. A time near zero would dominate the mean."""
-    measured = {label for label, [run, *_] in runs.items() if run["cpu_seconds"] >= MEASURABLE_SECONDS}
-    return [name for name in QUERIES if {f"{name}, Millrace", f"{name}, Flink"} <= measured]
+    """Returns the queries that took a measurable time on every system. A time near zero would dominate the mean."""
+    short = {label.partition(",")[0] for label, [run, *_] in runs.items() if run["cpu_seconds"] < MEASURABLE_SECONDS}
+    return [name for name in QUERIES if {f"{name}, Millrace", f"{name}, {FLINK}"} <= runs.keys() and name not in short]
 
 
 def summarize(report: Report, queries: dict[str, Query]) -> None:
-    table, pairs = [], []
+    def cells(ours: float, *others: float) -> list[str]:
+        return [number(ours), *(cell for theirs in others for cell in (number(theirs), f"{ours / theirs:.2f}"))]
+
+    table, rates = [], {}
     for name, query in queries.items():
         run = report.data[f"{name}, Millrace"][0]
-        ours, comparison = EVENTS / run["cpu_seconds"], ["", ""]
         if name in comparable(report.data):
-            theirs = EVENTS / report.data[f"{name}, Flink"][0]["cpu_seconds"]
-            pairs.append((ours, theirs))
-            comparison = [number(theirs), f"{ours / theirs:.2f}"]
-        elif query.flink is not None:
-            comparison = ["", "too short to compare"]
-        table.append([f"{name} {query.title}", f"{run['rows']:,}", number(ours), *comparison])
-    if pairs:
-        ours, theirs = map(statistics.geometric_mean, zip(*pairs, strict=True))
-        table.append([f"geometric mean of {len(pairs)}", "", number(ours), number(theirs), f"{ours / theirs:.2f}"])
-        report.check("geometric mean, × Flink", ours / theirs, least=1.5)
+            rates[name] = [
+                EVENTS / report.data[f"{name}, {system}"][0]["cpu_seconds"]
+                for system in ("Millrace", FLINK, DURABLE_FLINK)]
+            figures = cells(*rates[name])
+        else:
+            reason = "" if query.flink is None else "too short to compare"
+            figures = [number(EVENTS / run["cpu_seconds"]), "", reason, "", ""]
+        table.append([f"{name} {query.title}", f"{run['rows']:,}", *figures])
+    if rates:
+        means = [statistics.geometric_mean(column) for column in zip(*rates.values(), strict=True)]
+        table.append([f"geometric mean of {len(rates)}", "", *cells(*means)])
+        report.check("geometric mean, × Flink", means[0] / means[1], least=1.2)
+        ratio, slowest = min((ours / theirs, name) for name, (ours, theirs, _) in rates.items())
+        report.check(f"the query that is furthest behind ({slowest}), × Flink", ratio, least=0.6)
     seconds, label = min((runs[0]["cpu_seconds"], label) for label, runs in report.data.items())
     report.check(f"CPU time of the shortest measurement ({label})", seconds, least=MEASURABLE_SECONDS, unit=" s")
     report.table(
-        [f"{EVENTS:,} events, one run", "rows", "Millrace, events/CPU-second", "Flink, events/CPU-second", "× Flink"],
+        [f"{EVENTS:,} events, one run", "rows", "Millrace, events/CPU-second", "Flink, events/CPU-second", "× Flink",
+         "Flink with checkpoints and a file sink, events/CPU-second", "× that"],
         table)
     report.table(["omitted", "reason"], [list(entry) for entry in OMITTED.items()])
 

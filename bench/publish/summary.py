@@ -6,7 +6,7 @@ import textwrap
 from collections.abc import Callable
 from typing import NamedTuple
 
-from harness.nexmark import comparable
+from harness.nexmark import DURABLE_FLINK, FLINK, comparable
 
 from publish.results import Benchmark, NotMeasured, Run
 
@@ -144,15 +144,18 @@ def nexmark(run: Run) -> Row:
     queries = comparable(results.runs)
     if not queries:
         raise NotMeasured("nexmark has no query that was measured on both systems")
-    ours, theirs = (
-        rounded(statistics.geometric_mean(
+
+    def mean(system: str) -> str:
+        return rounded(statistics.geometric_mean(
             results.median(f"{query}, Millrace", "events") / results.median(f"{query}, {system}", "cpu_seconds")
             for query in queries))
-        for system in ("Millrace", "Flink"))
+
+    peers = [f"Flink, without checkpoints or output: {mean(FLINK)}"]
+    if f"{queries[0]}, {DURABLE_FLINK}" in results.runs:
+        peers.append(f"Flink, with checkpoints and a file sink: {mean(DURABLE_FLINK)}")
     return Row(
         f"Nexmark, geometric mean of {len(queries)} continuous queries, one run",
-        f"{ours} events per CPU-second, with durable state and output",
-        [f"Flink, without checkpoints or output: {theirs}"], results.name)
+        f"{mean('Millrace')} events per CPU-second, with durable state and output", peers, results.name)
 
 
 def short_streams(run: Run) -> Row:
