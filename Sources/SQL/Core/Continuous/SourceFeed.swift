@@ -25,8 +25,12 @@ final class SourceFeed: TableSource, RowSupply {
 
   deinit { current.deallocate() }
 
-  /// Makes `row` the table's only row. Its bytes must stay valid while the statement runs.
-  func show(_ row: RecordRow) { current.initialize(to: row) }
+  /// Makes `row` the table's only row, or the next row of a scan that `RecordRun` has left open. Its bytes must stay
+  /// valid while the statement runs.
+  func show(_ row: RecordRow) {
+    current.initialize(to: row)
+    isUnread = true
+  }
 
   /// Shows each record of the inputs and calls `body`, until the output is full or `body` returns false. Records
   /// the progress, and rejects a record for which `body` fails. `body` must then have had no effect.
