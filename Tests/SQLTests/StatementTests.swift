@@ -296,4 +296,20 @@ import Wire
         == .failed)
     #expect(host.openScanCount == 0)
   }
+
+  /// A `FILTER` leaves the grouping to SQLite's sorter.
+  @Test(arguments: seeds(3)) func groupingByHashEqualsGroupingBySorting(seed: UInt64) throws {
+    var random = Random(seed: seed)
+    let edges = [
+      "null", "1.0", "1.5", #""1""#, "2147483647", "2147483648", "-2147483648", "4294967297",
+    ]
+    let records = (0..<1500).map { _ in
+      let key = random.oneIn(5) ? random.element(of: edges) : "\(random.below(1400) - 700)"
+      return #"{"k":\#(key),"x":\#(random.below(100))}"#
+    }
+    let host = MemoryHost(json: ["t": records])
+    let hashed = try host.query("SELECT sum(x), count(*) FROM t GROUP BY k")
+    let sorted = try host.query("SELECT sum(x), count(*) FILTER (WHERE 1) FROM t GROUP BY k")
+    #expect(hashed == sorted)
+  }
 }

@@ -1,5 +1,6 @@
 // Matches, joins, splits and hashes text. Unlike SQLite's own LIKE and GLOB, these also search nested JSON values.
 import CSQLite
+import Glibc
 import Wire
 
 enum TextFunctions {
@@ -111,9 +112,16 @@ enum TextFunctions {
     call.finish(.text(found))
   }
 
+  /// - Parameter needle: Not empty.
   private static func position(of needle: RawBytes, in text: RawBytes) -> Int? {
-    (0..<max(0, text.count - needle.count + 1)).first {
-      text.part(from: $0, to: $0 + needle.count).hasSameBytes(as: needle)
+    var start = 0
+    while let base = text.baseAddress, start + needle.count <= text.count,
+      let hit = memchr(base + start, Int32(needle[0]), text.count - needle.count + 1 - start)
+    {
+      start = UnsafeRawPointer(hit) - base
+      if text.part(from: start, to: start + needle.count).hasSameBytes(as: needle) { return start }
+      start += 1
     }
+    return nil
   }
 }

@@ -35,6 +35,9 @@ struct FieldScanner {
   private(set) var similarNames: [Int: String] = [:]
   /// One bit for each name's length modulo 64, which rejects most other members without a comparison.
   private let lengths: UInt64
+  private var shape = RecordShape()
+  /// Learning a shape costs several scans, so it waits for this many records that have another one.
+  private var mismatchesUntilLearning = 4
 
   init(names: [String]) {
     slots = .allocate(capacity: names.count)
@@ -49,28 +52,42 @@ struct FieldScanner {
   func free() {
     for slot in slots { slot.name.deallocate() }
     slots.deallocate()
+    shape.free()
   }
 
   /// Sets each slot's value. The whole record is scanned, because the last of repeated names counts.
   mutating func scan(_ json: RawBytes) {
-    let (slots, lengths) = (slots, lengths)
+    let slots = slots
     for index in slots.indices { slots[index].value = .empty }
     records &+= 1
-    guard var members = JSONMembers(object: json) else { return }
-    while let member = members.next() {
-      member.withName { name in
-        guard lengths &>> UInt64(truncatingIfNeeded: name.count) & 1 != 0 else { return }
-        for index in slots.indices where slots[index].name.hasSameBytes(as: name) {
-          slots[index].value = member.value
-          break
-        }
-      }
-    }
+    guard shape.match(json, slots: slots) || scanMembers(of: json) else { return }
     for index in slots.indices where !slots[index].value.isEmpty {
       slots[index].types.formUnion(Self.type(startingWith: slots[index].value[0]))
     }
     // Records 1, 2, 4, 8 and so on are sampled.
     if records & (records &- 1) == 0 { sample(json) }
+  }
+
+  /// Returns false if the record is not an object.
+  @inline(never)
+  private mutating func scanMembers(of json: RawBytes) -> Bool {
+    let (slots, lengths) = (slots, lengths)
+    func slot(named name: RawBytes) -> Int? {
+      guard lengths &>> UInt64(truncatingIfNeeded: name.count) & 1 != 0 else { return nil }
+      return slots.indices.first { slots[$0].name.hasSameBytes(as: name) }
+    }
+    for index in slots.indices { slots[index].value = .empty }
+    guard var members = JSONMembers(object: json) else { return false }
+    while let member = members.next() {
+      let index = member.nameHasEscapes ? member.withName(slot) : slot(named: member.rawName)
+      if let index { slots[index].value = member.value }
+    }
+    mismatchesUntilLearning -= 1
+    if mismatchesUntilLearning == 0 {
+      shape.learn(from: json, slotOfName: slot)
+      mismatchesUntilLearning = 64
+    }
+    return true
   }
 
   mutating func resetObservations() {

@@ -11,7 +11,11 @@ enum JSONNumber {
     var hasPoint = false
     // Up to 15 digits and their power of ten are exact as doubles, so one division rounds correctly.
     guard text.count <= 16 else { return longValue(of: text) }
-    for index in (isNegative ? 1 : 0)..<text.count {
+    var start = isNegative ? 1 : 0
+    if text.count >= 8, let leading = text.word(at: 0).valueOfDigits {
+      (digits, start) = (Int64(truncatingIfNeeded: leading), 8)
+    }
+    for index in start..<text.count {
       let digit = text[index] &- UInt8(ascii: "0")
       if digit <= 9 {
         digits = digits &* 10 &+ Int64(digit)

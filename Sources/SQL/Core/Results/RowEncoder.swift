@@ -29,6 +29,9 @@ final class RowEncoder {
   private let hasSeveralStars: Bool
   /// The names that the columns other than `*` have in an object.
   private let fixedNames: [[UInt8]]
+  /// Set if the objects have fixed names.
+  private lazy var objectWriter =
+    columns.isEmpty || columns.contains(where: \.isStar) ? nil : ObjectWriter(columns)
   private var scratch = ByteBuffer()
   /// Whether a 0 or 1 from a field with booleans was written as a number.
   private var wroteNumberForBoolean = false
@@ -78,6 +81,14 @@ final class RowEncoder {
   /// Writes an object. A repeated name gets a suffix such as `:1`, so that no value is lost.
   func writeObject(into buffer: inout ByteBuffer) throws(SQLError) {
     let start = buffer.writerIndex
+    if let objectWriter {
+      for index in columns.indices {
+        let value = try value(of: index, after: buffer.writerIndex - start)
+        guard let loss = objectWriter.write(value, column: index, into: &buffer) else { continue }
+        try report(loss, in: columns[index].name)
+      }
+      return objectWriter.finish(into: &buffer)
+    }
     if columns.count == 1, columns[0].isStar {
       return try writeValue(of: 0, into: &buffer, rowStart: start)
     }
@@ -111,9 +122,9 @@ final class RowEncoder {
     }
   }
 
-  private func writeValue(of index: Int, into buffer: inout ByteBuffer, rowStart: Int)
-    throws(SQLError)
-  {
+  /// - Parameter rowBytes: The size of the row so far.
+  @inline(always)
+  private func value(of index: Int, after rowBytes: Int) throws(SQLError) -> SQLValue {
     var value = SQLValue(sqlite3_column_value(handle, columns[index].index))
     switch value {
     case .boolean(let flag) where columns[index].field == nil:
@@ -129,17 +140,27 @@ final class RowEncoder {
         value = .boolean(number == 1)
       }
     case .text(let bytes), .json(let bytes), .blob(let bytes):
-      guard buffer.writerIndex - rowStart + bytes.count <= Self.rowBytesMax else {
+      guard rowBytes + bytes.count <= Self.rowBytesMax else {
         throw SQLError(.limitExceeded, "A row exceeds the size limit of 256MiB.")
       }
     default: break
     }
+    return value
+  }
+
+  private func writeValue(of index: Int, into buffer: inout ByteBuffer, rowStart: Int)
+    throws(SQLError)
+  {
+    let value = try value(of: index, after: buffer.writerIndex - rowStart)
     let isWrapped = columns[index].isStar && !Self.isObjectOrNull(value)
     if isWrapped { buffer.writeStaticString("{\"_value\":") }
     let loss = value.writeJSON(into: &buffer)
     if isWrapped { buffer.writeASCII("}") }
-    guard let loss else { return }
-    let subject = "The column \(isWrapped ? "_value" : columns[index].name)"
+    if let loss { try report(loss, in: isWrapped ? "_value" : columns[index].name) }
+  }
+
+  private func report(_ loss: JSONLoss, in column: String) throws(SQLError) {
+    let subject = "The column \(column)"
     if isProjection, loss == .infinity {
       throw SQLError(.failed, "\(subject) is infinite, which JSON cannot express.")
     }

@@ -18,7 +18,12 @@ final class GroupTable {
   private struct Bucket: BitwiseCopyable {
     var hash: UInt32 = 0
     /// The position in `entries` at which the group's key starts, or zero if the bucket is empty.
-    var keyStart: UInt32 = 0
+    var keyStart: UInt32 { position & ~Self.exactFlag }
+    /// Whether the hash identifies the key, which is then not stored.
+    var isExact: Bool { position & Self.exactFlag != 0 }
+    var position: UInt32 = 0
+
+    static var exactFlag: UInt32 { 1 << 31 }
   }
 
   private let termCount: Int
@@ -67,7 +72,8 @@ final class GroupTable {
       let keyStart = entries.count / 8
       try entries.append(key.bytes)
       while entries.count % 8 != 0 { try entries.append(element: UInt8(0)) }
-      buckets[index] = Bucket(hash: hash, keyStart: UInt32(keyStart))
+      buckets[index] = Bucket(
+        hash: hash, position: UInt32(keyStart) | (key.count == 0 ? Bucket.exactFlag : 0))
       groupCount += 1
     }
     let bucket = buckets[index]
@@ -127,17 +133,27 @@ final class GroupTable {
     if extreme == nil { throw .outOfMemory }
   }
 
-  /// Sets `key`, and returns the bucket that has it or would get it.
+  /// Sets `key`, and returns the bucket that has it or would get it. The key is empty if the hash identifies it.
   private func find(termsOf call: FunctionCall, from first: Int) throws(SQLError) -> (
     index: Int, hash: UInt32
   ) {
     key.removeAll()
+    // A small integer has a hash of its own, which saves the cache miss of comparing keys.
+    if termCount == 1, let integer = call[first].exactInteger.flatMap(Int32.init(exactly:)) {
+      let product = UInt32(bitPattern: integer) &* 0x9e37_79b1
+      let hash = ((product ^ product >> 16) &* 0x85eb_ca6b).byteSwapped
+      var index = Int(hash) & (buckets.count - 1)
+      while buckets[index].position != 0, buckets[index].hash != hash || !buckets[index].isExact {
+        index = (index + 1) & (buckets.count - 1)
+      }
+      return (index, hash)
+    }
     for index in first..<(first + termCount) { try append(call[index]) }
     let (wanted, stored, buckets) = (key.bytes, entries.bytes, buckets)
     let hash = UInt32(truncatingIfNeeded: KeyHash.xxh64(wanted))
     var index = Int(hash) & (buckets.count - 1)
     while case let start = 8 * Int(buckets[index].keyStart), start != 0 {
-      if buckets[index].hash == hash, start + wanted.count <= stored.count,
+      if buckets[index].hash == hash, !buckets[index].isExact, start + wanted.count <= stored.count,
         memcmp(
           stored.baseAddress.unsafelyUnwrapped + start, wanted.baseAddress.unsafelyUnwrapped,
           wanted.count) == 0

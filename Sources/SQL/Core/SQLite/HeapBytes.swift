@@ -65,6 +65,9 @@ extension RawBytes {
   @inline(always)
   func hasSameBytes(as other: RawBytes) -> Bool {
     guard count == other.count else { return false }
+    if count >= 8, let left = baseAddress, let right = other.baseAddress {
+      return memcmp(left, right, count) == 0
+    }
     for index in 0..<count where self[index] != other[index] { return false }
     return true
   }
@@ -79,6 +82,7 @@ extension RawBytes {
   var isValidUTF8: Bool {
     guard let base = baseAddress?.assumingMemoryBound(to: UInt8.self) else { return true }
     var position = 0
+    while count >= 8, position < count, word(at: position).nonASCIIBytes == 0 { position += 8 }
     while position < count {
       let length = base[position] < 0x80 ? 1 : UTF8Check.sequence(base + position, count - position)
       guard length > 0 else { return false }

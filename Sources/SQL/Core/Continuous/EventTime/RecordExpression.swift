@@ -6,13 +6,15 @@ final class RecordExpression {
   private enum Method {
     case appendTime
     /// The common case of a plain field, which needs no run of SQLite.
-    case field([UInt8])
+    case field
     case statement(CompiledStatement, SourceFeed)
   }
 
   let text: String
   let usesHeaders: Bool
   private let method: Method
+  /// Set for `Method.field`.
+  private var scanner: FieldScanner?
   /// The connection whose deadline applies.
   private let owner: SQLConnection
 
@@ -37,7 +39,7 @@ final class RecordExpression {
       if tokens.count == 1, tokens[0].isName, tokens[0].text == "_time" {
         method = .appendTime
       } else if tokens.count == 1, let field = statement.columns.fields.first {
-        method = .field(Array(field.name.utf8))
+        (method, scanner) = (.field, FieldScanner(names: [field.name]))
       } else {
         method = .statement(statement, feed)
       }
@@ -46,6 +48,8 @@ final class RecordExpression {
       throw SQLError(error.kind, "`\(option)` is invalid. \(error.message)")
     }
   }
+
+  deinit { scanner?.free() }
 
   /// Returns what the expression has seen of its fields since the last call.
   func takeObservations() -> FieldObservations {
@@ -59,10 +63,9 @@ final class RecordExpression {
   {
     switch method {
     case .appendTime: return body(.integer(row.timeMilliseconds))
-    case .field(let name):
-      let json =
-        row.isJSON ? name.withUnsafeBytes { JSONMembers.value(named: $0, in: row.value) } : nil
-      return SQLValue.decoding(json: json ?? .empty, body)
+    case .field:
+      scanner?.scan(row.isJSON ? row.value : .empty)
+      return SQLValue.decoding(json: scanner?.slots[0].value ?? .empty, body)
     case .statement(let statement, let feed):
       feed.show(row)
       statement.connection.deadline = owner.deadline
