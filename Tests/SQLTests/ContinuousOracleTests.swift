@@ -39,6 +39,81 @@ import Wire
     #expect(view.rejected.isEmpty, "\(sql)")
   }
 
+  /// A row fails if its group's last `n` is a multiple of 50, so some records are undone and rejected.
+  @Test(arguments: seeds(30))
+  func distinctAggregatesAreRightInBothStoredForms(seed: UInt64) throws {
+    var random = Random(seed: seed)
+    let arguments = ["x", "n * 7 % 190", "printf('%.*c', n % 150, 'v')"]
+    let calls = (0...random.below(20)).map { _ in
+      let function = random.element(of: ["count", "count", "count", "sum", "avg"])
+      let filter = random.element(of: ["", "y > 0", "n % 3 = 0", "n % 5 = 1", "b IS NULL", "a < 2"])
+      let argument = arguments[random.below(1 + Int(seed % 3))]
+      return "\(function)(DISTINCT \(argument))"
+        + (filter.isEmpty ? "" : " FILTER (WHERE \(filter))")
+    }
+    let sql = """
+      SELECT n % 2, max(x), \(calls.joined(separator: ", ")),
+        CASE WHEN max(n) % 50 = 0 THEN abs(-9223372036854775807 - (count(*) > 0)) END
+      FROM orders GROUP BY n % 2
+      """
+    let (view, model) = (try ContinuousHarness(.view, sql), try PlainTables())
+    let state = try StateFile.open(path: ":memory:", isTemporary: true)
+    let statement = try ContinuousStatement(ContinuousDefinition(.view, sql))
+    let shared = try AggregateView(
+      statement, outline: ViewOutline(statement), state: state, sharesDistinctEntries: true)
+    var sharedRows: [String: String] = [:]
+    try state.begin()
+    for _ in 0..<8 {
+      let records = try model.addOrders(count: random.element(of: [1, 20, 120]), &random)
+      let rejectedBefore = view.rejected.count
+      try view.send(records)
+      var step = ContinuousStep(batches: view.batch(records, input: 1), nowMilliseconds: 0)
+      step.batches[0].input = 0
+      var rejected: [Offset] = []
+      while !step.batches[0].records.range.isEmpty {
+        let output = StepOutput(for: step, recordBytesMax: 1 << 20, timeLimit: .seconds(600))
+        try shared.run(step, output: output)
+        let result = output.finish()
+        for row in result.output {
+          sharedRows[String(buffer: row.key!)] = String(buffer: row.value)
+        }
+        rejected += result.rejected.map(\.offset)
+        step.batches[0].records.range =
+          result.progress[0].end..<step.batches[0].records.range.upperBound
+      }
+      try #require(rejected == view.rejected[rejectedBefore...].map(\.offset), "\(sql)")
+      for offset in rejected {
+        try model.database.execute("DELETE FROM orders WHERE n = \(offset.rawValue + 1)")
+      }
+      let expected = try model.rows(of: sql)
+      try #require(view.folded.values.map(PlainTables.normalize).sorted() == expected, "\(sql)")
+      try #require(sharedRows == view.folded, "\(sql)")
+    }
+  }
+
+  /// Such a statement continues one run of SQLite for several records. Its last column fails for some of them.
+  @Test(arguments: seeds(40))
+  func queriesOverOneStreamTreatEachRecordSeparately(seed: UInt64) throws {
+    var random = Random(seed: seed)
+    let condition = random.element(of: ["1", "0", "x > 0", "a IN (1, 2.5, 'a', '')", "n % 4 <> 1"])
+    let failure = "CASE WHEN n % 7 = 0 THEN abs(-9223372036854775807 - (n > 0)) END"
+    let sql = "SELECT n, a, x * 2, coalesce(b, y), \(failure) FROM orders WHERE \(condition)"
+    let (query, model) = (try ContinuousHarness(.query, sql), try PlainTables())
+    for _ in 0..<4 {
+      try model.database.execute("DELETE FROM orders")
+      let rejectedBefore = query.rejected.count
+      let output = try query.send(model.addOrders(count: random.below(40), &random))
+      let failing = try model.rows(of: "SELECT n - 1 FROM orders WHERE n % 7 = 0 AND \(condition)")
+      #expect(
+        query.rejected[rejectedBefore...].map { "\($0.offset.rawValue).0" }.sorted() == failing)
+      let rows = output.split(separator: "}").map {
+        PlainTables.normalize(String($0.drop { $0 != "{" }) + "}")
+      }
+      let expected = try model.rows(of: sql + " AND n % 7 <> 0")
+      #expect(rows.sorted() == expected, "\(sql)")
+    }
+  }
+
   @Test(arguments: seeds(100))
   func queriesSeeTheLatestTableAsItWasForEachBatch(seed: UInt64) throws {
     var random = Random(seed: seed)

@@ -5,6 +5,7 @@ import Wire
 /// If the source is a table, so is the output: a record that is a delete, or has no result, becomes `null`.
 final class PerRecordOperator: ContinuousOperator {
   private let feed: SourceFeed
+  private let recordRun: RecordRun
   private let writer: QueryOutputWriter
   private lazy var buffer = RowBuffer()
   private let source: ContinuousPlan.Input
@@ -17,7 +18,8 @@ final class PerRecordOperator: ContinuousOperator {
 
   init(_ statement: ContinuousStatement) throws(SQLError) {
     try statement.checkSourceUse(allowsAggregates: false)
-    writer = try QueryOutputWriter(statement)
+    recordRun = RecordRun(statement.compiled, of: statement)
+    writer = try QueryOutputWriter(statement, run: recordRun)
     feed = SourceFeed(for: statement)
     (source, connection) = (statement.inputs[0], statement.connection)
     copiesRecords =
@@ -33,6 +35,7 @@ final class PerRecordOperator: ContinuousOperator {
       }
     }
     var lastOutputs: [Int32: StepOutput.Mark] = [:]
+    defer { recordRun.end() }
     try feed.forEachRecord(of: step, output: output) { row throws(SQLError) in
       let mark = output.mark
       if isTable {

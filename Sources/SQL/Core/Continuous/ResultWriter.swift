@@ -34,13 +34,15 @@ final class QueryOutputWriter {
   private var row = ByteBuffer()
   private var key = ByteBuffer()
 
-  /// - Parameter derived: A statement with the same results, which runs instead.
+  /// - Parameters:
+  ///   - run: Steps the statement, if the writer should not do so directly.
+  ///   - derived: A statement with the same results, which runs instead.
   init(
-    _ statement: ContinuousStatement,
+    _ statement: ContinuousStatement, run: RecordRun? = nil,
     derived: (statement: DerivedStatement, encoder: any ObjectEncoder)? = nil
   ) throws(SQLError) {
     let encoder = RowEncoder(statement.compiled)
-    self.statement = derived?.statement ?? statement.compiled
+    self.statement = run ?? derived?.statement ?? statement.compiled
     self.encoder = derived?.encoder ?? encoder
     keyName = statement.definition.key.map { Array($0.utf8) }
     guard let name = statement.definition.key,

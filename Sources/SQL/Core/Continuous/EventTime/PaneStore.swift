@@ -22,13 +22,16 @@ final class PaneStore: SlotRows, ObjectEncoder {
   private let keyColumns: [Int]
   private let grid: WindowGrid
   private let input: DerivedStatement
+  private let run: RecordRun
   private let feed: SourceFeed
+  private let objectWriter: ObjectWriter
   private let columns: [RowEncoder.Column]
   private let connection: SQLConnection
   private let state: StateFile
   private let scan: OpaquePointer?
   private var table: SlotTable?
-  private var pending: [ByteBuffer: Partial] = [:]
+  private var pendingKeys = KeyTable()
+  private var pending: [Partial] = []
   private var pendingBytes = 0
   private var visible = KeyRange(.panes, in: .first)
   private var current: [Accumulator] = []
@@ -62,6 +65,7 @@ final class PaneStore: SlotRows, ObjectEncoder {
         ? .first : function.choosesValue && function != .min && function != .max ? .minBy : function
     }
     (columns, connection) = (outline.columns, statement.connection)
+    (run, objectWriter) = (RecordRun(input, of: statement), ObjectWriter(outline.columns))
     feed = SourceFeed(includesHeaders: false)
     scan = try state.connection.prepare(StateFile.selectRange)
     table = try SlotTable(plan, rows: self, on: connection)
@@ -81,8 +85,8 @@ final class PaneStore: SlotRows, ObjectEncoder {
   func add(_ row: RecordRow, time: Int64, group: RawBytes) throws(SQLError) {
     if pendingBytes > Self.pendingBytesMax { try flush() }
     feed.show(row)
-    defer { input.reset() }
-    let matches = try input.step()
+    defer { run.reset() }
+    let matches = try run.step()
     writeKey(group, time, into: &key)
     guard matches else {
       if plan.termCount == 0 { _ = try partial(slots: 0) }
@@ -134,7 +138,7 @@ final class PaneStore: SlotRows, ObjectEncoder {
   }
 
   private func partial(slots count: Int) throws(SQLError) -> Partial {
-    if let partial = pending[key] { return partial }
+    if let number = pendingKeys.number(of: key.rawBytes) { return pending[number] }
     let partial = Partial()
     if let stored = try state.get(key.rawBytes) {
       decode(stored, into: &partial.accumulators)
@@ -143,23 +147,26 @@ final class PaneStore: SlotRows, ObjectEncoder {
     } else {
       partial.accumulators = Array(repeating: Accumulator(), count: count)
     }
-    pending[ByteBuffer(bytes: key.rawBytes)] = partial
+    pendingKeys.add(key.rawBytes)
+    pending.append(partial)
     pendingBytes += 256 + key.readableBytes + count * MemoryLayout<Accumulator>.stride
     return partial
   }
 
   func flush() throws(SQLError) {
-    for (key, partial) in Array(pending).sortedByKey(\.key)
-    where !partial.isStored || !partial.accumulators.isEmpty {
+    run.end()
+    let changed = pendingKeys.sorted { !pending[$0].isStored || !pending[$0].accumulators.isEmpty }
+    for (key, number) in changed {
+      let partial = pending[number]
       scratch.clear()
       for (accumulator, function) in zip(partial.accumulators, functions) {
         accumulator.write(function, into: &scratch)
         if function.adds { scratch.writeInteger(accumulator.roundingError.bitPattern) }
       }
-      try state.put(key, scratch)
+      try state.put(key, scratch.rawBytes)
       if !partial.isStored { state.rowCount += 1 }
     }
-    (pending, pendingBytes) = ([:], 0)
+    (pendingKeys, pending, pendingBytes) = (KeyTable(), [], 0)
   }
 
   private func decode(_ stored: RawBytes, into accumulators: inout [Accumulator]) {
@@ -224,19 +231,16 @@ final class PaneStore: SlotRows, ObjectEncoder {
 
   func writeObject(into buffer: inout ByteBuffer) {
     for index in plan.results.indices {
-      buffer.writeASCII(index == 0 ? "{" : ",")
-      buffer.writeBytes(columns[index].label)
       var (value, isBoolean) = (SQLValue(merge?[index]), false)
       if case .slot(let slot) = plan.results[index], slots[slot].isField,
         sqlite3_value_int(merge?[columns.count + slot]) == 1
       {
         (value, isBoolean) = (.boolean(value.exactInteger == 1), true)
       }
-      guard let loss = GroupRowWriter.write(value, isField: isBoolean, into: &buffer) else {
-        continue
-      }
+      if !isBoolean { value = value.computed }
+      guard let loss = objectWriter.write(value, column: index, into: &buffer) else { continue }
       connection.notes.insert(loss.note(about: "The column \(columns[index].name)"))
     }
-    buffer.writeASCII("}")
+    objectWriter.finish(into: &buffer)
   }
 }

@@ -14,8 +14,9 @@ final class SessionWindows: TimeGrouping {
   private let by: RecordExpression?
   private let tables: [TimedTable]
   private let state: StateFile
-  /// The times that were added since `flush`. A group starts with its length, so none is a prefix of another.
-  private var addedTimes: [[UInt8]: [Int64]] = [:]
+  /// The groups that received records since `flush`. A group starts with its length, so none is a prefix of another.
+  private var addedGroups = KeyTable()
+  private var addedTimes: [[Int64]] = []
   private var watermark = EventTime.beforeAll
   private var key = ByteBuffer()
   private var group = ByteBuffer()
@@ -56,21 +57,26 @@ final class SessionWindows: TimeGrouping {
   func add(_ row: RecordRow, time: Int64, to table: TimedTable) throws(SQLError) {
     try setGroup(of: row)
     try table.add(row, time: time, group: group.rawBytes)
-    addedTimes[Array(group.rawBytes), default: []].append(time)
+    if let number = addedGroups.number(of: group.rawBytes) {
+      addedTimes[number].append(time)
+    } else {
+      addedGroups.add(group.rawBytes)
+      addedTimes.append([time])
+    }
   }
 
   func flush() throws(SQLError) {
-    defer { addedTimes = [:] }
-    for (group, times) in addedTimes.sorted(by: { $0.key.lexicographicallyPrecedes($1.key) }) {
+    defer { (addedGroups, addedTimes) = (KeyTable(), []) }
+    for (group, number) in addedGroups.sorted(where: { _ in true }) {
       var runs: [Range<Int64>] = []
-      for time in times.sorted() {
+      for time in addedTimes[number].sorted() {
         if let last = runs.last, time < last.upperBound {
           runs[runs.count - 1] = last.lowerBound..<time + gap
         } else {
           runs.append(time..<time + gap)
         }
       }
-      for run in runs { try merge(run, into: group) }
+      for run in runs { try merge(run, into: Array(group)) }
     }
   }
 

@@ -71,15 +71,18 @@ struct Accumulator {
   }
 
   func withResult<Result>(_ function: Function, _ body: (SQLValue) -> Result) -> Result {
-    func real(_ number: Double) -> SQLValue { number.isNaN ? .null : .real(number) }
-    switch function {
-    case .count: return body(.integer(count))
-    case .total: return body(real(reals.value))
-    case .avg: return body(count == 0 ? .null : real(reals.value / Double(count)))
-    case .sum where count > 0 && value.isNull: return body(real(reals.value))
-    case _ where function.isSpread:
-      return body(function.result(of: variance))
-    default: return value.withValue(body)
+    result(function).withValue(body)
+  }
+
+  func result(_ function: Function) -> OwnedValue {
+    func real(_ number: Double) -> OwnedValue { number.isNaN ? .null : .real(number) }
+    return switch function {
+    case .count: .integer(count)
+    case .total: real(reals.value)
+    case .avg: count == 0 ? .null : real(reals.value / Double(count))
+    case .sum where count > 0 && value.isNull: real(reals.value)
+    case _ where function.isSpread: OwnedValue(function.result(of: variance))
+    default: value
     }
   }
 

@@ -24,6 +24,9 @@ struct AggregatePlan {
     var isField = false
     /// Set for a sum of decimals, which is stored in the units of `DecimalFunctions.toUnits`.
     var scale: Int?
+    /// The text of the term or first argument, and of the call's `FILTER`.
+    var argument = ""
+    var filter: String?
   }
 
   enum Result {
@@ -42,7 +45,7 @@ struct AggregatePlan {
   private(set) var inputColumns: [String] = []
   private(set) var from = ""
   private(set) var condition = ""
-  var inputSQL: String { Self.select(inputColumns, from: from, where: condition) }
+  var inputSQL: String { inputSQL(selecting: inputColumns) }
   /// Nil if all results are slots and there is no `HAVING`.
   private(set) var outputSQL: String?
   var termCount: Int { terms.count }
@@ -58,6 +61,15 @@ struct AggregatePlan {
   private var calls: [ViewExpression] = []
   private let mergesPanes: Bool
   private let scalesOfSums: [Int: Int]
+
+  func inputSQL(selecting columns: [String]) -> String {
+    Self.select(columns, from: from, where: condition)
+  }
+
+  /// Every aggregate ignores a row whose arguments are NULL.
+  static func filtered(_ input: String, by filter: String) -> String {
+    "CASE WHEN \(filter) THEN \(input) END"
+  }
 
   static func columnName(ofSlot slot: Int) -> String { "\(SQLText.marker)\(slot)" }
   static func extraColumnName(ofSlot slot: Int) -> String { "\(SQLText.marker)x\(slot)" }
@@ -173,7 +185,7 @@ struct AggregatePlan {
   }
 
   private mutating func addTerm(_ term: ViewExpression) throws(SQLError) {
-    var slot = Slot(function: .first, inputColumn: inputColumns.count)
+    var slot = Slot(function: .first, inputColumn: inputColumns.count, argument: term.sql)
     let outermost = term.topLevel
     if term.count == 1, let name = term.first?.column {
       let metadata = TableColumns.Metadata.named(name)
@@ -273,13 +285,14 @@ struct AggregatePlan {
     }
     let scale = scalesOfSums[token]
     if let scale { inputs[0] = "\(DecimalFunctions.toUnits)(\(inputs[0]), \(scale))" }
-    // Every aggregate ignores a row whose arguments are NULL.
-    if let filter { inputs = inputs.map { "CASE WHEN \(filter.sql) THEN \($0) END" } }
+    let argument = inputs[0]
+    if let filter { inputs = inputs.map { Self.filtered($0, by: filter.sql) } }
     calls.append(call)
     try add(
       Slot(
         function: function, isDistinct: isDistinct && ![.min, .max, .first].contains(function),
-        inputColumn: inputColumns.count, scale: scale), inputs: inputs, at: call)
+        inputColumn: inputColumns.count, scale: scale, argument: argument, filter: filter?.sql),
+      inputs: inputs, at: call)
   }
 
   private mutating func add(_ slot: Slot, inputs: [String], at expression: ViewExpression)

@@ -10,79 +10,98 @@ import Wire
 /// records at fault. A step therefore costs at most two passes, however many of its records fail.
 final class AggregateView: ContinuousOperator {
   private final class Group {
-    let key: ByteBuffer
+    /// The number of the group's key in `keys`.
+    let number: Int
     let saved: GroupStore.Saved?
     var accumulators: [Accumulator] = []
+    var distinctList: DistinctValues.List?
     /// Whether an accepted record belongs to the group.
     var isChanged = false
     /// The position of the row in `rows`. It is empty if `HAVING` excludes the group.
     var row = 0..<0
 
-    init(key: ByteBuffer, saved: GroupStore.Saved?) { (self.key, self.saved) = (key, saved) }
+    init(number: Int, saved: GroupStore.Saved?) { (self.number, self.saved) = (number, saved) }
   }
 
-  /// What one record has changed, for undoing it.
+  /// A group as it was before the current record.
   private struct Undo {
-    var groups: [ObjectIdentifier: (group: Group, accumulators: [Accumulator])] = [:]
-    var distinctValues: [ByteBuffer] = []
+    let group: Group
+    let accumulators: [Accumulator]
+    let distinctList: DistinctValues.List?
   }
 
   /// The memory that the groups of a step may use before it stops taking records, and that one record may add.
   private static let stepBytesMax = 24 << 20
   private static let recordBytesMax = 64 << 20
-  /// The approximate memory of a group or `DISTINCT` value besides its bytes and accumulators.
+  /// The approximate memory of a group besides its bytes and accumulators.
   private static let overheadBytes = 256
   private static let tooLarge = SQLError(
     .failed,
     "The groups of one record need more than \(ByteCount.format(recordBytesMax)). Produce fewer or "
       + "smaller rows for each record.")
 
+  /// Whether `DISTINCT` aggregates with the same argument share their values, and small groups keep them in a list.
+  /// This selects the stored form, so it must never change for a statement that has state.
+  let sharesDistinctEntries: Bool
+
   private let plan: AggregatePlan
-  private let slots: [AggregatePlan.Slot]
+  private let slots: [SlotInputs.Slot]
+  private let distinctSets: [[Int]]
   /// The slots whose rounding errors follow all accumulators, where earlier releases ignore them.
   private let sums: [Int]
   private let isGroupedByKey: Bool
   private let connection: SQLConnection
   private let input: DerivedStatement
+  private let recordRun: RecordRun
   private let writer: GroupRowWriter
   private let source: ContinuousPlan.Input
   private let feed: SourceFeed
-  private let state: StateFile
   private let store: GroupStore
+  private let distinctValues: DistinctValues
 
-  private var groups: [ByteBuffer: Group] = [:]
-  /// The keys of the `DISTINCT` values that are new in this step.
-  private var distinctValues: Set<ByteBuffer> = []
+  private var keys = KeyTable()
+  private var groups: [Group] = []
   private var rows = ByteBuffer()
-  private var usedBytes = 0
-  /// Set while each record is checked.
-  private var undo: Undo?
+  private var groupBytes = 0
+  private var usedBytes: Int { groupBytes + distinctValues.usedBytes }
+  /// The columns of the input statement's current row.
+  private var columns: [(value: OpaquePointer?, isNull: Bool)]
+  /// For the first slot of each set, the bits of the slots that see the current row's value for the first time.
+  private var newBits: [UInt8]
+  /// Set while each record is checked. The keys are the numbers of the groups.
+  private var undo: [Int: Undo]?
   private var hasChangedGroup = false
   private var key = ByteBuffer()
   private var scratch = ByteBuffer()
 
-  init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
+  init(
+    _ statement: ContinuousStatement, outline: ViewOutline, state: StateFile,
+    sharesDistinctEntries: Bool = false
+  ) throws(SQLError) {
     plan = try AggregatePlan(outline, compiled: statement.compiled)
-    slots = plan.slots
+    let inputs = SlotInputs(plan, sharesSets: sharesDistinctEntries)
+    (slots, distinctSets) = (inputs.slots, inputs.sets)
+    self.sharesDistinctEntries = sharesDistinctEntries && !inputs.sets.isEmpty
+    columns = Array(repeating: (nil, true), count: inputs.columns.count)
+    newBits = Array(repeating: 0, count: inputs.slots.count)
     sums = plan.slots.enumerated().filter(\.element.function.adds).map(\.offset)
     isGroupedByKey = plan.isGroupedByKey
     connection = statement.connection
-    input = try statement.derive(plan.inputSQL)
-    writer = try GroupRowWriter(plan, of: statement, inputKinds: input.resultKinds)
+    input = try statement.derive(plan.inputSQL(selecting: inputs.columns))
+    recordRun = RecordRun(input, of: statement)
+    writer = try GroupRowWriter(
+      plan, of: statement, inputKinds: inputs.kinds(input.resultKinds, asIn: plan))
     feed = SourceFeed(for: statement)
-    self.state = state
     source = statement.inputs[0]
     store = try GroupStore(
-      for: statement, outline, in: state, hasDistinctValues: slots.contains(where: \.isDistinct))
+      for: statement, outline, in: state, hasDistinctValues: !inputs.sets.isEmpty)
+    distinctValues = DistinctValues(in: state, store: store)
   }
 
   var keyResult: Int? { plan.keyResult }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
     defer { discardGroups() }
-    let ranges = step.batches.filter { $0.input == 0 }.map(\.records.range)
-    let records = ranges.reduce(0) { $0 + $1.upperBound.distance(from: $1.lowerBound) }
-    groups.reserveCapacity(min(records, 1 << 14))
     let before = output.result
     let isDone = step.skipsFailedWindow ? false : try addUnchecked(step, output: output)
     if !isDone {
@@ -105,7 +124,7 @@ final class AggregateView: ContinuousOperator {
   /// These hold when the step's groups are ready to be saved.
   private func checkInvariants() {
     precondition(undo == nil, "a record is neither accepted nor undone")
-    for group in groups.values where group.isChanged {
+    for group in groups where group.isChanged {
       precondition(group.accumulators.count == slots.count, "a slot has no accumulator")
       precondition(group.row.upperBound <= rows.writerIndex, "a group's row was discarded")
     }
@@ -135,36 +154,39 @@ final class AggregateView: ContinuousOperator {
 
   /// Adds the current record, or changes nothing if it or one of its rows fails.
   private func addChecked(output: StepOutput) throws(SQLError) {
-    undo = Undo()
+    undo = [:]
+    distinctValues.beginUndo()
     defer { undo = nil }
     do throws(SQLError) {
       try addRecord()
       rows.clear()
-      for (group, _) in (undo?.groups ?? [:]).values {
-        try writeRow(of: group, output: output)
+      for earlier in (undo ?? [:]).values {
+        try writeRow(of: earlier.group, output: output)
         guard rows.writerIndex <= Self.recordBytesMax else { throw Self.tooLarge }
       }
-      usedBytes += rows.writerIndex
-      for (group, _) in (undo?.groups ?? [:]).values { group.isChanged = true }
+      groupBytes += rows.writerIndex
+      for earlier in (undo ?? [:]).values { earlier.group.isChanged = true }
     } catch {
-      for (group, accumulators) in (undo?.groups ?? [:]).values {
-        group.accumulators = accumulators
+      for earlier in (undo ?? [:]).values {
+        earlier.group.accumulators = earlier.accumulators
+        earlier.group.distinctList = earlier.distinctList
       }
-      distinctValues.subtract(undo?.distinctValues ?? [])
+      distinctValues.undo()
       throw error
     }
   }
 
   private func addRecord() throws(SQLError) {
-    defer { input.reset() }
+    defer { recordRun.reset() }
     let limit = usedBytes + Self.recordBytesMax
-    while try input.step() {
+    while try recordRun.step() {
       let group = try currentGroup()
       hasChangedGroup = true
       if undo == nil {
         group.isChanged = true
-      } else if undo?.groups[ObjectIdentifier(group)] == nil {
-        undo?.groups[ObjectIdentifier(group)] = (group, group.accumulators)
+      } else if undo?[group.number] == nil {
+        undo?[group.number] = Undo(
+          group: group, accumulators: group.accumulators, distinctList: group.distinctList)
       }
       try addRow(to: group)
       guard usedBytes <= limit else { throw Self.tooLarge }
@@ -172,47 +194,52 @@ final class AggregateView: ContinuousOperator {
   }
 
   private func addRow(to group: Group) throws(SQLError) {
+    for index in columns.indices {
+      let value = input[index]
+      columns[index] = (value, sqlite3_value_type(value) == SQLITE_NULL)
+    }
+    // This comes first, because a sum converts its argument.
+    for set in distinctSets { newBits[set[0]] = try addDistinctValue(of: set, to: group) }
     for index in slots.indices {
-      let (function, column) = (slots[index].function, slots[index].inputColumn)
-      let argument = input[column]
-      let deciding = function.hasRank ? input[column + 1] : argument
-      guard sqlite3_value_type(deciding) != SQLITE_NULL else { continue }
-      if slots[index].isDistinct, try !isNew(SQLValue(argument), slot: index, of: group) {
-        continue
-      }
+      let slot = slots[index]
+      guard slot.bit == 0 ? hasValue(slot) : newBits[slot.set] & slot.bit != 0 else { continue }
+      let (function, deciding) = (slot.function, columns[slot.deciding].value)
       if function.hasRank || function == .min || function == .max,
         TimeOrder.isAmbiguous(SQLValue(deciding))
       {
         connection.notes.insert(TimeOrder.ambiguousNote)
       }
-      usedBytes += try group.accumulators[index].add(
-        function, argument, rank: function.hasRank ? SQLValue(deciding) : .null)
+      groupBytes += try group.accumulators[index].add(
+        function, columns[slot.argument].value, rank: function.hasRank ? SQLValue(deciding) : .null)
     }
   }
 
-  /// Returns whether the slot sees the value for the first time, and remembers the value.
-  private func isNew(_ value: SQLValue, slot: Int, of group: Group) throws(SQLError) -> Bool {
-    store.writeDistinctPrefix(of: group.key.rawBytes, into: &scratch)
-    scratch.writeInteger(UInt16(slot))
-    GroupKey.write(element: value, into: &scratch)
-    if distinctValues.contains(scratch) { return false }
-    if group.saved != nil, try state.get(scratch.rawBytes) != nil { return false }
-    let copy = ByteBuffer(bytes: scratch.rawBytes)
-    distinctValues.insert(copy)
-    undo?.distinctValues.append(copy)
-    usedBytes += Self.overheadBytes + copy.readableBytes
-    return true
+  private func hasValue(_ slot: SlotInputs.Slot) -> Bool {
+    !columns[slot.deciding].isNull && !columns[slot.filter].isNull
   }
 
-  /// Returns the group of the input statement's current row.
+  /// Returns the bits of the slots that see the current row's value for the first time.
+  private func addDistinctValue(of set: [Int], to group: Group) throws(SQLError) -> UInt8 {
+    var (bits, column) = (UInt8(0), 0)
+    for index in set where hasValue(slots[index]) {
+      (bits, column) = (bits | slots[index].bit, slots[index].argument)
+    }
+    guard bits != 0 else { return 0 }
+    return try distinctValues.add(
+      bits, to: SQLValue(columns[column].value), set: set[0], group: key.rawBytes,
+      list: &group.distinctList, isStored: group.saved != nil)
+  }
+
+  /// Returns the group of the input statement's current row, and sets `key`.
   private func currentGroup() throws(SQLError) -> Group {
     GroupKey.write(0..<plan.termCount, of: input, isAlwaysText: isGroupedByKey, into: &key)
-    if let group = groups[key] { return group }
+    if let number = keys.number(of: key.rawBytes) { return groups[number] }
     try GroupKey.checkSize(key.rawBytes)
-    let group = Group(key: ByteBuffer(bytes: key.rawBytes), saved: try store.load(key.rawBytes))
+    let group = Group(number: groups.count, saved: try store.load(key.rawBytes))
     if let saved = group.saved {
       saved.withAccumulators { bytes in
         var decoder = StateDecoder(bytes)
+        if sharesDistinctEntries { group.distinctList = DistinctValues.list(from: &decoder) }
         group.accumulators = slots.map { Accumulator($0.function, from: &decoder) }
         for index in sums where !decoder.isAtEnd {
           group.accumulators[index].roundingError = decoder.real()
@@ -220,9 +247,11 @@ final class AggregateView: ContinuousOperator {
       }
     } else {
       group.accumulators = Array(repeating: Accumulator(), count: slots.count)
+      if sharesDistinctEntries { group.distinctList = [] }
     }
-    groups[group.key] = group
-    usedBytes +=
+    keys.add(key.rawBytes)
+    groups.append(group)
+    groupBytes +=
       Self.overheadBytes + key.readableBytes + 3 * (group.saved?.byteCount ?? 0)
       + slots.count * MemoryLayout<Accumulator>.stride
     return group
@@ -234,7 +263,7 @@ final class AggregateView: ContinuousOperator {
       group.isChanged = true
     }
     rows.clear()
-    for group in groups.values where group.isChanged {
+    for group in groups where group.isChanged {
       try writeRow(of: group, output: output)
       guard rows.writerIndex <= bytesMax else { throw Self.tooLarge }
     }
@@ -244,7 +273,7 @@ final class AggregateView: ContinuousOperator {
     let start = rows.writerIndex
     try writer.write(group.accumulators, into: &rows)
     group.row = start..<rows.writerIndex
-    try output.checkSize(key: group.key.rawBytes, value: row(of: group))
+    try output.checkSize(key: keys[group.number], value: row(of: group))
   }
 
   private func row(of group: Group) -> RawBytes {
@@ -253,8 +282,10 @@ final class AggregateView: ContinuousOperator {
 
   /// Writes in the order of the keys, which visits each page of the file once, also in a replay.
   private func save(nowMilliseconds: Int64, output: StepOutput) throws(SQLError) {
-    for group in groups.values.filter(\.isChanged).sortedByKey(\.key) {
+    for (key, number) in keys.sorted(where: { groups[$0].isChanged }) {
+      let group = groups[number]
       scratch.clear()
+      if sharesDistinctEntries { DistinctValues.write(group.distinctList, into: &scratch) }
       for index in slots.indices {
         group.accumulators[index].write(slots[index].function, into: &scratch)
       }
@@ -264,24 +295,15 @@ final class AggregateView: ContinuousOperator {
         }
       }
       try store.save(
-        group.key.rawBytes, row: row(of: group), accumulators: scratch.rawBytes,
+        key, row: row(of: group), accumulators: scratch.rawBytes,
         replacing: group.saved, nowMilliseconds: nowMilliseconds, output: output)
     }
-    for value in Array(distinctValues).sortedByKey(\.self) {
-      defer { withExtendedLifetime(value) {} }
-      try state.put(value.rawBytes, .empty)
-    }
+    try distinctValues.save()
   }
 
   private func discardGroups() {
-    (groups, distinctValues, rows, usedBytes) = ([:], [], ByteBuffer(), 0)
-  }
-}
-
-extension Array {
-  /// Sorts by the bytes of a buffer that each element owns.
-  func sortedByKey(_ key: (Element) -> ByteBuffer) -> [Element] {
-    let keys = enumerated().map { (bytes: key($1).rawBytes, index: $0) }
-    return keys.sorted { $0.bytes.precedes($1.bytes) }.map { self[$0.index] }
+    recordRun.end()
+    distinctValues.discard()
+    (keys, groups, rows, groupBytes) = (KeyTable(), [], ByteBuffer(), 0)
   }
 }

@@ -7,6 +7,7 @@ final class GroupRowWriter: SlotRows {
   private let plan: AggregatePlan
   private let columns: [RowEncoder.Column]
   private let connection: SQLConnection
+  private let objectWriter: ObjectWriter
   private var table: SlotTable?
   private var statement: DerivedStatement?
   /// The result of each slot.
@@ -18,6 +19,7 @@ final class GroupRowWriter: SlotRows {
   {
     self.plan = plan
     columns = RowEncoder(source.compiled).columns
+    objectWriter = ObjectWriter(columns)
     connection = source.connection
     guard let sql = plan.outputSQL else { return }
     table = try SlotTable(plan, rows: self, on: connection)
@@ -25,31 +27,34 @@ final class GroupRowWriter: SlotRows {
   }
 
   func write(_ group: [Accumulator], into buffer: inout ByteBuffer) throws(SQLError) {
-    try write(
-      group.indices.map { group[$0].withResult(plan.slots[$0].function) { OwnedValue($0) } },
-      into: &buffer)
+    values.removeAll(keepingCapacity: true)
+    for index in group.indices { values.append(group[index].result(plan.slots[index].function)) }
+    try writeValues(into: &buffer)
   }
 
   /// Appends a JSON object, or nothing if `HAVING` excludes the group.
   func write(_ results: [OwnedValue], into buffer: inout ByteBuffer) throws(SQLError) {
     values = results
+    try writeValues(into: &buffer)
+  }
+
+  private func writeValues(into buffer: inout ByteBuffer) throws(SQLError) {
     defer { statement?.reset() }
     guard try statement?.step() ?? true else { return }
     for index in plan.results.indices {
-      buffer.writeASCII(index == 0 ? "{" : ",")
-      buffer.writeBytes(columns[index].label)
       let loss =
         switch plan.results[index] {
         case .slot(let slot):
-          results[slot].withValue {
-            Self.write($0, isField: plan.slots[slot].isField, into: &buffer)
+          values[slot].withValue {
+            objectWriter.write(
+              plan.slots[slot].isField ? $0 : $0.computed, column: index, into: &buffer)
           }
         case .computed(let column):
-          Self.write(SQLValue(statement?[column]), isField: false, into: &buffer)
+          objectWriter.write(SQLValue(statement?[column]).computed, column: index, into: &buffer)
         }
       if let loss { connection.notes.insert(loss.note(about: "The column \(columns[index].name)")) }
     }
-    buffer.writeASCII("}")
+    objectWriter.finish(into: &buffer)
   }
 
   func moveToFirst() -> Bool { true }
@@ -58,12 +63,11 @@ final class GroupRowWriter: SlotRows {
   func setResult(of context: OpaquePointer?, slot: Int, isExtra: Bool) {
     values[slot].withValue { $0.setResult(of: context) }
   }
+}
 
+extension SQLValue {
   /// As in an ad-hoc statement, a computed boolean is a number.
-  static func write(_ value: SQLValue, isField: Bool, into buffer: inout ByteBuffer)
-    -> JSONLoss?
-  {
-    guard !isField, case .boolean(let flag) = value else { return value.writeJSON(into: &buffer) }
-    return SQLValue.integer(flag ? 1 : 0).writeJSON(into: &buffer)
+  var computed: SQLValue {
+    if case .boolean(let flag) = self { .integer(flag ? 1 : 0) } else { self }
   }
 }
