@@ -58,9 +58,10 @@ import Wire
       """
     let (view, model) = (try ContinuousHarness(.view, sql), try PlainTables())
     let state = try StateFile.open(path: ":memory:", isTemporary: true)
-    let statement = try ContinuousStatement(ContinuousDefinition(.view, sql))
-    let shared = try AggregateView(
-      statement, outline: ViewOutline(statement), state: state, sharesDistinctEntries: true)
+    var definition = ContinuousDefinition(.view, sql)
+    definition.sharesDistinctValues = true
+    let statement = try ContinuousStatement(definition)
+    let shared = try AggregateView(statement, outline: ViewOutline(statement), state: state)
     var sharedRows: [String: String] = [:]
     try state.begin()
     for _ in 0..<8 {

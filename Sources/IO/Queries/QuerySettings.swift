@@ -46,6 +46,7 @@ package struct QuerySettings: Sendable, Equatable {
     definition.window = try Self.window(in: fields)
     definition.windowFilter = try fields.object("window", allowing: nil)?.text("where")
     definition.usesPanes = definition.window != nil
+    definition.sharesDistinctValues = true
     definition.tables = try fields.names("tables")
     definition.per = try fields.names("per")
     definition.time = try Self.time(in: fields)

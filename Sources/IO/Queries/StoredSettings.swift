@@ -76,6 +76,7 @@ extension QuerySettings {
     try? self.init(.object(members), kind: kind)
     let storage = document["storage"]
     definition.usesPanes = storage?["panes"] == true
+    definition.sharesDistinctValues = storage?["shared_distinct"] == true
     definition.keepTimes = storage?["keep_times"]?.asString.flatMap(
       ContinuousDefinition.KeepTimes.init)
     definition.statementNumber = storage?["statement"]?.asInteger ?? 0
@@ -98,6 +99,7 @@ extension QuerySettings {
   fileprivate var stored: JSONObject {
     var (members, storage) = (document.asObject ?? [:], JSONObject())
     if definition.usesPanes { storage["panes"] = true }
+    if definition.sharesDistinctValues { storage["shared_distinct"] = true }
     if let times = definition.keepTimes { storage["keep_times"] = .string(times.rawValue) }
     if definition.statementNumber != 0 {
       storage["statement"] = .integer(definition.statementNumber)
@@ -128,6 +130,7 @@ extension QuerySettings {
     var settings = self
     settings.definition.tables = plan.inputs.filter(\.isTable).map(\.table).ordered()
     (settings.definition.usesPanes, settings.hasTopList) = (plan.usesPanes, plan.hasTopList)
+    settings.definition.sharesDistinctValues = plan.sharesDistinctValues
     settings.hasStages = !plan.stages.isEmpty
     settings.definition.publishesCommits = plan.publishesCommits
     if plan.publishesCommits { settings.definition.keepTimes = nil }
@@ -140,6 +143,7 @@ extension QuerySettings {
     var settings = self
     let (old, hadKeep) = (earlier.definition, earlier.definition.keepMilliseconds != nil)
     (settings.definition.usesPanes, settings.hasTopList) = (old.usesPanes, earlier.hasTopList)
+    settings.definition.sharesDistinctValues = old.sharesDistinctValues
     settings.definition.publishesCommits = old.publishesCommits
     settings.definition.declaredTables = old.declaredTables
     (settings.definition.inputFields, settings.hasStages) = (old.inputFields, earlier.hasStages)

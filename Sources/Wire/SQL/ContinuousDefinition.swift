@@ -114,6 +114,8 @@ package struct ContinuousDefinition: Sendable, Equatable {
   package var windowFilter: String?
   /// Whether a window stores partial aggregates instead of records, if its statement allows that.
   package var usesPanes = false
+  /// Whether `DISTINCT` aggregates with the same argument store each value once, if the statement has such.
+  package var sharesDistinctValues = false
   /// A view with this interval stores its inputs and runs its statement again, instead of maintaining the result.
   package var refreshMilliseconds: Int64?
   /// The answers to `ContinuousPlan.fieldQuestions`, as they were when the state was created.
@@ -177,6 +179,7 @@ package struct ContinuousPlan: Sendable, Equatable {
   /// Whether the statement has a window or an interval join. Its sources and interval inputs then drive a watermark.
   package var usesEventTime: Bool
   package var usesPanes = false
+  package var sharesDistinctValues = false
   package var hasTopList = false
   /// The result column of a view that shows its only `GROUP BY` term.
   package var keyColumn: String?

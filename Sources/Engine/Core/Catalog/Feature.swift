@@ -37,7 +37,7 @@ package enum Feature: String, CaseIterable, Sendable {
   case erasure
   /// Declared tables, whose journals an earlier release would delete, and statements that use what a source declares.
   case tables
-  /// Views with stages, with `refresh`, or with names that were bound by the fields of their inputs.
+  /// Views with stages, `refresh`, shared `DISTINCT` values, or names that were bound by the fields of their inputs.
   case stagedViews = "views-2"
 
   /// Whether logs use the feature too. Frames outlive the entries of their streams, so the marker is then kept while

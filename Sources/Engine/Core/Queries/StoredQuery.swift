@@ -24,7 +24,8 @@ package struct StoredQuery: DirectoryDocument {
     let statements = [spec.settings, spec.settings["replacement"]].compactMap { $0 }
     let storages = statements.compactMap { $0["storage"] }
     if statements.contains(where: { $0["refresh"] != nil })
-      || storages.contains(where: { $0["stages"] != nil || $0["fields"] != nil })
+      || storages.contains(where: { ($0["stages"] ?? $0["fields"] ?? $0["shared_distinct"]) != nil }
+      )
     {
       features.insert(.stagedViews)
     }

@@ -54,11 +54,12 @@ extension Queries {
           from: $0.spec.settings["replacement"] ?? $0.spec.settings)
       }, on: executor
     ) { [self] result in
-      guard plan.usesPanes, case .failure(let error) = result, error.unsupportedFeature != nil
+      guard plan.usesPanes || plan.sharesDistinctValues, case .failure(let error) = result,
+        error.unsupportedFeature != nil
       else { return reply(result) }
-      // During a rolling upgrade, the window stores its records as earlier versions do.
+      // During a rolling upgrade, the state has the layout of earlier versions.
       var plan = plan
-      plan.usesPanes = false
+      (plan.usesPanes, plan.sharesDistinctValues) = (false, false)
       ensure(
         kind, name, settings, plan, createOnly: createOnly, client: client, on: executor,
         reply: reply)

@@ -24,6 +24,7 @@ final class StatementEvaluator: StepEvaluator {
     var plan = statement.makePlan()
     plan.isStateless = evaluator is PerRecordOperator && latestTables.isEmpty
     plan.usesPanes = eventTime?.usesPanes == true
+    plan.sharesDistinctValues = (evaluator as? AggregateView)?.sharesDistinctEntries == true
     plan.hasTopList = outline?.order.isEmpty == false
     plan.keyColumn = evaluator.keyResult.map { plan.columns[$0] }
     self.plan = plan

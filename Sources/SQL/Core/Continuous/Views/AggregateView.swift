@@ -74,14 +74,11 @@ final class AggregateView: ContinuousOperator {
   private var key = ByteBuffer()
   private var scratch = ByteBuffer()
 
-  init(
-    _ statement: ContinuousStatement, outline: ViewOutline, state: StateFile,
-    sharesDistinctEntries: Bool = false
-  ) throws(SQLError) {
+  init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
     plan = try AggregatePlan(outline, compiled: statement.compiled)
-    let inputs = SlotInputs(plan, sharesSets: sharesDistinctEntries)
+    let inputs = SlotInputs(plan, sharesSets: statement.definition.sharesDistinctValues)
     (slots, distinctSets) = (inputs.slots, inputs.sets)
-    self.sharesDistinctEntries = sharesDistinctEntries && !inputs.sets.isEmpty
+    sharesDistinctEntries = inputs.sets.contains { $0.count > 1 }
     columns = Array(repeating: (nil, true), count: inputs.columns.count)
     newBits = Array(repeating: 0, count: inputs.slots.count)
     sums = plan.slots.enumerated().filter(\.element.function.adds).map(\.offset)

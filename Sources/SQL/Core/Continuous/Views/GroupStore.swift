@@ -70,7 +70,7 @@ final class GroupStore {
     self.hasDistinctValues = hasDistinctValues
     // `keep` deletes a range of these values for each group, which is slow in a merge tree.
     if hasDistinctValues, keep == nil {
-      state.allowMergeTree(for: KeyRange(.distinctValues, in: scope.bank))
+      state.allowMergeTree(for: scope[.distinctValues])
     }
     top = try TopList(for: statement, outline, in: state, keepsDisplaced: true)
   }
