@@ -22,7 +22,7 @@ final class StateFile {
   /// In `state`, an entry of this size would occupy an overflow page and leave most of it empty.
   private static let largeEntryBytes = 960..<4000
   private static let columns = "k, coalesce(v, (SELECT v FROM large WHERE large.k = state.k))"
-  /// This statement and the next miss the entries of merge trees, so they suit only the keyspaces that never move there.
+  /// This statement and the next miss the entries of merge trees, so they suit only keyspaces that never move there.
   static let selectKey = "SELECT \(columns) FROM state WHERE k = ?1"
   static let selectRange = "SELECT \(columns) FROM state WHERE k >= ?1 AND k < ?2 ORDER BY k"
   static let selectVersion = "SELECT step, checkpoint FROM version"

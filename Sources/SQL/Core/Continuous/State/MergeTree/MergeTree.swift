@@ -2,7 +2,7 @@
 import NIOCore
 import Wire
 
-/// Changes collect in a buffer, which becomes a sorted run at the latest when the transaction commits. Each new run also
+/// Changes collect in a buffer, which becomes a sorted run at the latest when the transaction commits. Each new run
 /// advances the merges of older ones by a proportionate amount, so there is no background work and no long pause.
 ///
 /// The runs and the manifest are rows of the SQLite file. They commit and roll back with the rest of the state, and a

@@ -2,8 +2,8 @@
 import NIOCore
 import Wire
 
-/// A B-tree rewrites a page for each scattered change once it outgrows a step's changes. A merge tree writes only the
-/// entries, but a short scan has to read a block of every run. Only large keyspaces that are read by key therefore move.
+/// A B-tree rewrites a page for each scattered change once it is much larger than a step. A merge tree writes only
+/// entries, but a short scan reads a block of every run. Therefore only large keyspaces that are read by key move.
 ///
 /// Invariant: the table `state` has no key that a tree covers.
 final class MergeTrees {

@@ -2,7 +2,7 @@
 import CSQLite
 import Wire
 
-/// Each key sets up to six bits of one 64-bit word, so a test touches one cache line. With four keys per word, about one
+/// Each key sets up to six bits of one 64-bit word, so a test reads one cache line. With four keys per word, about one
 /// test in 250 is a false positive. The words are on SQLite's heap, so that the worker's memory limit counts them.
 final class RunFilter {
   struct Probe {
