@@ -86,6 +86,7 @@ def test_refresh_stages_and_bound_names_are_gated_also_in_a_replacement(fresh):
     assert features(server) == ["queries"]
     for settings in (
         {"refresh": "1s"},
+        {"sql": "SELECT count(DISTINCT n), sum(DISTINCT n) FROM a"},
         {"sql": "SELECT count(*) FROM (SELECT n FROM a GROUP BY n)"},
         {"sql": "SELECT sum(n), sum(m) FROM a JOIN b ON a._key = b._key", "tables": ["a", "b"]},
     ):

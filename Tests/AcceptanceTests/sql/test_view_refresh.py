@@ -9,7 +9,7 @@ import pytest
 from support import metrics
 from support.every_node import EveryNode
 from support.polling import until
-from support.query_api import Replica, append, create, rows, wait_for, wait_for_records
+from support.query_api import Replica, append, change, create, rows, wait_for, wait_for_records
 from support.receiver import Receiver
 from support.tokens import bearer
 
@@ -152,6 +152,30 @@ def test_rows_leave_as_time_passes(server, settings):
         server.kill()
         server.start()
         until(lambda: published(server, "v") == [{"user": "ada", "n": 1}])
+
+
+def test_the_clock_waits_for_unread_records(server):
+    server.create("payments")
+    create(server, "views", "unpaid", "SELECT o.id FROM orders o WHERE o._time < now() "
+           "AND NOT EXISTS (SELECT 1 FROM payments p WHERE p.id = o.id)")
+    assert rows(server, "unpaid") == {}
+    assert server.request("POST", "/v1/views/unpaid:pause").status == 200
+    wait_for(server, "/v1/views/unpaid", lambda status: status["state"] == "paused")
+    # The payments take several steps, and the first of those also has the orders.
+    append(server, "payments", [{"id": number} for number in range(1200)])
+    append(server, "orders", [{"id": 1199}, {"id": -1}])
+    assert server.request("POST", "/v1/views/unpaid:resume").status == 200
+    until(lambda: rows(server, "unpaid"))
+    assert [record["value"] for record in server.read_all("unpaid")] == [{"id": -1}]
+
+
+def test_current_values_can_be_compared_with_the_clock(server):
+    sql = "SELECT * FROM orders {} GROUP BY _key {}"
+    refusal = server.request("PUT", "/v1/views/v", {"sql": sql.format("WHERE at > now()", "")})
+    assert "move that condition to HAVING" in refusal.json["detail"]
+    create(server, "views", "v", sql.format("", "HAVING at > now()"))
+    change(server, "orders", [("a", {"at": "2999-01-01"}), ("b", {"at": "2999-01-01"}), ("b", {"at": "2001-01-01"})])
+    assert rows(server, "v") == {"a": {"at": "2999-01-01"}}
 
 
 def test_names_are_bound_by_the_fields_at_creation(server):

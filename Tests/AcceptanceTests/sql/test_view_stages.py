@@ -6,9 +6,26 @@ Add a statement to view_stages.json when the planner accepts a new form. Do not 
 import json
 import pathlib
 
-from support.query_api import change, create, rows
+from support.query_api import append, change, create, rows
 
 PLANS = json.loads(pathlib.Path(__file__).with_name("view_stages.json").read_text())
+
+
+def test_shared_distinct_values_keep_their_layout_across_a_change_and_a_kill(fresh):
+    server = fresh().start()
+    server.create("s")
+    create(server, "views", "v", "SELECT count(DISTINCT n) AS every, count(DISTINCT n) FILTER (WHERE n % 2) AS odd "
+           "FROM s GROUP BY g")
+    # The small group keeps its values in a list, and the large one in entries of their own.
+    records = [{"g": "small", "n": n} for n in range(4)] + [{"g": "large", "n": n} for n in range(400)]
+    expected = {"small": {"every": 4, "odd": 2}, "large": {"every": 400, "odd": 200}}
+    append(server, "s", records)
+    assert rows(server, "v") == expected
+    assert server.request("PATCH", "/v1/views/v", {"keep": "30d"}).status == 200
+    server.kill()
+    server.start()
+    append(server, "s", [*records, {"g": "small", "n": 5}])
+    assert rows(server, "v") == expected | {"small": {"every": 5, "odd": 3}}
 
 
 def test_statements_keep_their_stages(fresh):

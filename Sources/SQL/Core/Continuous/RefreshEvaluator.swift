@@ -177,9 +177,9 @@ final class RefreshEvaluator: StepEvaluator {
       // Skipping the run would leave outdated rows that look current, and the next run would fail too.
       throw SQLError(
         .failed,
-        "The refresh failed. \(error.message) Correct the row that causes this and resume. If it is "
-          + "a record of a plain stream, change the statement with a rebuild, and then reset the view."
-      )
+        "The refresh failed. \(error.message) Correct the row that causes this and resume. If "
+          + "it is a record of a plain stream, change the statement with a rebuild, and then "
+          + "reset the view.")
     }
     let bytes = changes.reduce(0) { $0 + $1.key.readableBytes + $1.row.readableBytes + 32 }
     let isLarge = bytes > StepResult.outputBytesTarget

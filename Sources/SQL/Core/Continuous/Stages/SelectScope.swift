@@ -230,8 +230,8 @@ final class SelectScope {
       planner.needsStages = true
       throw SQLError(
         .invalid,
-        "With GROUP BY _key, WHERE chooses the newest record, so it cannot use now() or a subquery. "
-          + "To test the current value, move that condition to HAVING.")
+        "With GROUP BY _key, WHERE chooses the newest record, so it cannot use now() or a "
+          + "subquery. To test the current value, move that condition to HAVING.")
     }
     guard (outputs + (select.having.map { [$0] } ?? [])).contains(where: needsOwnStage) else {
       return block.having = try select.having.map(sql)

@@ -163,8 +163,8 @@ final class StagedEvaluator: StepEvaluator {
     return (taken, result)
   }
 
-  /// Returns the value of `now()`. It starts at the view's creation and does not pass the append of an unread record, so
-  /// that a view which has fallen behind does not report a missing record that is only waiting.
+  /// Returns the value of `now()`. It starts at the view's creation and does not pass the append of an unread record,
+  /// so that a view which has fallen behind does not report a missing record that is only waiting.
   private func advanceClock(_ step: ContinuousStep, isLimited: Bool) throws(SQLError) -> Int64 {
     let stored = try state.get(key(Self.clockIndex))?.decode { $0.signed() }
     var time = step.nowMilliseconds

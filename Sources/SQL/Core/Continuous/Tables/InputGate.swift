@@ -1,8 +1,8 @@
 // Prepares the records of one input of a stage for storage, and finds the rows that a moving bound has passed.
 //
-// A stage reads neither the clock nor a scalar subquery that it compares rows with. It reads copies of their values from
-// the headers of each row, so that a row can be retracted exactly as it was added. A row gets newer copies only when one
-// of its comparisons can change. A row that can never pass the stage's conditions is not stored.
+// A stage reads neither the clock nor a scalar subquery that it compares rows with. It reads copies of their values
+// from the headers of each row, so that a row can be retracted exactly as it was added. A row gets newer copies only
+// when one of its comparisons can change. A row that can never pass the stage's conditions is not stored.
 import NIOCore
 import Wire
 
