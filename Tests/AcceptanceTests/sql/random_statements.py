@@ -64,6 +64,7 @@ class Source:
     alias: str
     # False if `*` includes more than COLUMNS.
     has_known_columns: bool
+    is_left_joined: bool = False
 
     def __str__(self):
         return f"{self.text} {self.alias}"
@@ -230,7 +231,8 @@ class StatementGenerator:
                 conditions.append(condition)
             else:
                 extra = f" AND {self.pick(CONDITIONS, source)}" if self.chance(0.2) else ""
-                text += f" {self.rng.choice(['JOIN', 'LEFT JOIN'])} {source} ON {condition}{extra}"
+                source.is_left_joined = self.chance(0.5)
+                text += f" {'LEFT JOIN' if source.is_left_joined else 'JOIN'} {source} ON {condition}{extra}"
             sources.append(source)
         return sources, text + self.where(sources, conditions)
 
@@ -300,5 +302,7 @@ class StatementGenerator:
     def subquery(self, outer):
         """Returns the source and the clauses of a subquery, which is correlated with `outer` unless that is None."""
         inner = self.source()
-        templates = OTHER_CORRELATIONS if self.chance(0.25) else EQUALITIES
+        # A correlation other than `=` needs `refresh` if it names several tables, or one that a LEFT JOIN adds.
+        is_one_table = outer and outer.text in TABLES + STREAMS and not outer.is_left_joined
+        templates = OTHER_CORRELATIONS if is_one_table and self.chance(0.3) else EQUALITIES
         return inner, f"FROM {inner}{self.where([inner], [self.pick(templates, inner, outer)] if outer else [])}"

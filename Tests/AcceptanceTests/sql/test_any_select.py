@@ -103,7 +103,8 @@ def create_view(reference, name, sql, is_incremental):
 
 @pytest.mark.parametrize("number", range(40 if LONG else 2))
 def test_random_statements_equal_sqlite(reference, number):
-    rng, server, views = random.Random(drawn_seed() + number), reference.server, {}
+    # A short run uses fixed seeds, because the statements decide how long it takes.
+    rng, server, views = random.Random((drawn_seed() if LONG else 0) + number), reference.server, {}
     for name in TABLES + STREAMS:
         change_at_random(rng, reference, name, deletes=0)
     for step in range(12):
