@@ -42,6 +42,12 @@ def test_a_view_warns_unless_the_clock_limits_the_records_that_it_stores(server)
         assert ("for good" in str(server.get(f"/v1/views/v{index}").json["warnings"])) == grows, condition
 
 
+def test_in_warns_if_both_sides_mix_spellings_of_times(server):
+    append(server, "events", [{"t": "2026-01-01T01:20:00Z"}, {"t": "2026-01-01T03:20:00+02:00"}])
+    create(server, "views", "v", "SELECT count(*) FROM events e WHERE e.t IN (SELECT f.t FROM events f)")
+    wait_for(server, "/v1/views/v", lambda status: "spell times differently" in str(status["warnings"]))
+
+
 def test_a_failed_refresh_cannot_be_skipped_and_succeeds_once_the_row_is_corrected(server):
     create(server, "views", "v", "SELECT median(abs(id)) AS middle FROM accounts", tables=["accounts"], refresh="1s")
     before = rows(server, "v")

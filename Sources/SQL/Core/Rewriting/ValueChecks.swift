@@ -158,7 +158,10 @@ final class ValueChecks {
     for (first, second) in joinedFields {
       let one = spellingsOfField(first.label, first.stream ?? "")
       let other = spellingsOfField(second.label, second.stream ?? "")
-      guard one != 0, other != 0, one & other == 0 else { continue }
+      // A view's join can stand for IN, which compares instants in an ad-hoc statement.
+      let isStage = [first, second].contains { $0.stream?.hasPrefix(StageText.namePrefix) == true }
+      guard one != 0, other != 0, isStage ? (one | other).nonzeroBitCount > 1 : one & other == 0
+      else { continue }
       observations.notes.insert(
         "A join compares \(first.label) and \(second.label) as text, but they spell times "
           + "differently. Apply ms() to both sides.")

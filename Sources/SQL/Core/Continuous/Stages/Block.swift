@@ -153,6 +153,8 @@ final class Relation {
 enum StageText {
   /// Starts the names that `*` does not show. It is a Unicode noncharacter.
   static let hidden = String(Unicode.Scalar(0xfdd1 as UInt16).unsafelyUnwrapped)
+  /// Starts the name of each stage's result. A stream's name has no space.
+  static let namePrefix = "subquery "
   /// Starts each alias. The planner quotes all other names.
   static let aliasPrefix = "_t"
 

@@ -251,7 +251,7 @@ final class StagePlanner {
   /// Makes each block a stage. They must have the same columns.
   func relation(of blocks: [Block]) -> Relation {
     counts.relations += 1
-    let relation = Relation(name: "subquery \(counts.relations)")
+    let relation = Relation(name: "\(StageText.namePrefix)\(counts.relations)")
     relation.blocks = blocks
     for star in blocks.flatMap(\.columns).compactMap(\.star) {
       relation.declaredColumns += star.relation?.declaredColumns ?? []
