@@ -42,6 +42,19 @@ def test_a_view_warns_unless_the_clock_limits_the_records_that_it_stores(server)
         assert ("for good" in str(server.get(f"/v1/views/v{index}").json["warnings"])) == grows, condition
 
 
+def test_a_plain_stream_can_be_joined_with_a_declared_table(server):
+    assert server.request("PUT", "/v1/streams/people", {"table": True}).status == 201
+    change(server, "people", [(1, {"id": 1, "country": "de"})])
+    view = create(server, "views", "v", "SELECT p.country, sum(m.amount) AS total FROM payments m "
+                  "JOIN people p ON p.id = m.account GROUP BY 1")
+    assert rows(server, "v") == {"de": {"country": "de", "total": 12}}, view
+    server.kill()
+    server.start()
+    change(server, "people", [(1, {"id": 1, "country": "fr"})])
+    assert rows(server, "v") == {"fr": {"country": "fr", "total": 12}}
+    assert "payments for good" in str(server.get("/v1/views/v").json["warnings"])
+
+
 def test_in_warns_if_both_sides_mix_spellings_of_times(server):
     append(server, "events", [{"t": "2026-01-01T01:20:00Z"}, {"t": "2026-01-01T03:20:00+02:00"}])
     create(server, "views", "v", "SELECT count(*) FROM events e WHERE e.t IN (SELECT f.t FROM events f)")

@@ -29,7 +29,7 @@ package final class ContinuousEngine {
     let state = try StateFile.open(path: ":memory:", isTemporary: true)
     var plans: [ContinuousPlan] = []
     for part in [definition] + definition.replacement {
-      switch try EvaluatorChoice(part, in: state) {
+      switch try EvaluatorChoice(part, isValidated: false, in: state) {
       case .ready(let evaluator): plans.append(evaluator.plan)
       case .needsFields(let plan): return plan
       }
@@ -49,7 +49,8 @@ package final class ContinuousEngine {
   private static func evaluator(of definition: ContinuousDefinition, in state: StateFile)
     throws(SQLError) -> any StepEvaluator
   {
-    guard case .ready(let evaluator) = try EvaluatorChoice(definition, in: state) else {
+    guard case .ready(let evaluator) = try EvaluatorChoice(definition, isValidated: true, in: state)
+    else {
       throw SQLError(
         .invalid, "Several inputs can have a column of the statement. Qualify it, as in t.name.")
     }

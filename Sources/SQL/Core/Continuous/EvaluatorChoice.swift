@@ -34,7 +34,9 @@ enum EvaluatorChoice {
   case needsFields(ContinuousPlan)
 
   /// A statement that needs no stages gets none, so that the views of earlier releases keep their state.
-  init(_ definition: ContinuousDefinition, in state: StateFile) throws(SQLError) {
+  /// - Parameter isValidated: Whether validation has accepted the definition, which then lacks `views`.
+  init(_ definition: ContinuousDefinition, isValidated: Bool, in state: StateFile) throws(SQLError)
+  {
     var refusal: SQLError?
     if definition.refreshMilliseconds == nil, definition.inputFields.isEmpty {
       do {
@@ -63,7 +65,8 @@ enum EvaluatorChoice {
     } else if let interval = definition.refreshMilliseconds {
       self = .ready(try RefreshEvaluator(statement, intervalMilliseconds: interval, in: state))
     } else {
-      self = .ready(try Self.stages(of: statement, insteadOf: refusal, in: state))
+      self = .ready(
+        try Self.stages(of: statement, insteadOf: isValidated ? nil : refusal, in: state))
     }
   }
 
