@@ -55,11 +55,11 @@ class Recorder:
         """Returns the list targets that match an assertion in `frame`, most specific first."""
         frames = [
             (found, line) for found, line in traceback.walk_stack(frame)
-            if pathlib.Path(found.f_code.co_filename).parent == self.tests]
+            if pathlib.Path(found.f_code.co_filename).is_relative_to(self.tests)]
         outermost, line = frames[-1]
         if outermost is frame:
             return [location]
-        return [f"{pathlib.Path(outermost.f_code.co_filename).name}:{line}>{location}", location]
+        return [f"{pathlib.Path(outermost.f_code.co_filename).relative_to(self.tests)}:{line}>{location}", location]
 
     def record(self, failure: Failure) -> None:
         if all(known.target != failure.target for known in self.current.failures):
@@ -69,7 +69,7 @@ class Recorder:
     def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:
         # Not `item.nodeid`, to which xdist appends the test's group.
         names = [node.name for node in item.listchain() if isinstance(node, (pytest.Class, pytest.Item))]
-        self.current = Observation("::".join([item.path.name, *names]))
+        self.current = Observation("::".join([str(item.path.relative_to(self.tests)), *names]))
         signal.signal(signal.SIGALRM, lambda *_: pytest.fail(f"The test did not finish in {TEST_SECONDS_MAX} s."))
         signal.alarm(TEST_SECONDS_MAX)
         try:
@@ -143,8 +143,8 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     rewrite_asserts = _pytest.assertion.rewrite.rewrite_asserts
 
     def rewrite(module: ast.Module, source: bytes, path: str, config: Any) -> None:
-        if pathlib.Path(path).parent == tests:
-            transformer = SoftAssertions(pathlib.Path(path).name)
+        if pathlib.Path(path).is_relative_to(tests):
+            transformer = SoftAssertions(str(pathlib.Path(path).relative_to(tests)))
             transformer.visit(module)
             recorder.catching_lines[path] = transformer.catching_lines
         rewrite_asserts(module, source, path, config)

@@ -46,7 +46,8 @@ def extract(baseline: str, tree: pathlib.Path) -> pathlib.Path:
 
 
 def single_server_files(tests: pathlib.Path) -> list[str]:
-    names = sorted(path.name for path in tests.glob("test_*.py"))
+    paths = [*tests.glob("test_*.py"), *tests.glob("sql/test_*.py")]
+    names = sorted(str(path.relative_to(tests)) for path in paths)
     return [name for name in names if not any(fnmatch.fnmatch(name, pattern) for pattern in EXCLUDED_FILES)]
 
 
