@@ -104,7 +104,7 @@ package final class Queries: Sendable {
 
   // MARK: Validating
 
-  /// The settings have the answers to `ContinuousPlan.fieldQuestions`, which the plan depends on.
+  /// The settings record which inputs have the fields in `ContinuousPlan.fieldQuestions`. The plan depends on that.
   package typealias Validated = (settings: QuerySettings, plan: ContinuousPlan)
 
   /// A binding can reveal further names to bind, at most once for each level of subqueries.

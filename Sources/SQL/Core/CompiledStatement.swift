@@ -25,7 +25,7 @@ final class CompiledStatement {
   private var plans: some Sequence<ScanPlan> { tables.lazy.flatMap(\.plans) }
 
   /// - Parameters:
-  ///   - presence: Set for a statement whose names are bound by the fields that its streams have. It is taken to be
+  ///   - presence: Set for a statement whose names are bound by the fields that its streams have. It counts as
   ///     ad hoc, unless it `isRepeated`.
   ///   - openStream: Authorizes each stream that the text names, and returns its declared columns.
   init(

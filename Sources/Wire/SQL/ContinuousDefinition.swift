@@ -118,7 +118,7 @@ package struct ContinuousDefinition: Sendable, Equatable {
   package var sharesDistinctValues = false
   /// A view with this interval stores its inputs and runs its statement again, instead of maintaining the result.
   package var refreshMilliseconds: Int64?
-  /// The answers to `ContinuousPlan.fieldQuestions`, as they were when the state was created.
+  /// Whether the inputs had the fields in `ContinuousPlan.fieldQuestions` when the state was created.
   package var inputFields: [InputField] = []
   /// Distinguishes the statements that a view has had. Its lowest bit selects the half of the state file.
   package var statementNumber: Int64 = 0
@@ -190,7 +190,7 @@ package struct ContinuousPlan: Sendable, Equatable {
   /// Whether the rows of a view can change without a new record.
   package var readsClock = false
   /// The fields that validation needs and `ContinuousDefinition.inputFields` lacks. If there are any, only `inputs` is
-  /// valid, and the caller adds the answers and validates again.
+  /// valid, and the caller looks these fields up, adds them and validates again.
   package var fieldQuestions: [ContinuousDefinition.InputField] = []
   /// The server sets these two from the catalog, for the fields of `ContinuousDefinition` with the same names.
   package var declaredTables: [DeclaredTable] = []

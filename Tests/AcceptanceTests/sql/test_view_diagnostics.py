@@ -39,7 +39,7 @@ def test_a_view_warns_unless_the_clock_limits_the_records_that_it_stores(server)
     ]):
         create(server, "views", f"v{index}", f"SELECT count(*) AS n FROM payments WHERE {condition}")
         rows(server, f"v{index}")
-        assert ("for good" in str(server.get(f"/v1/views/v{index}").json["warnings"])) == grows, condition
+        assert ("permanently" in str(server.get(f"/v1/views/v{index}").json["warnings"])) == grows, condition
 
 
 def test_a_plain_stream_can_be_joined_with_a_declared_table(server):
@@ -52,7 +52,7 @@ def test_a_plain_stream_can_be_joined_with_a_declared_table(server):
     server.start()
     change(server, "people", [(1, {"id": 1, "country": "fr"})])
     assert rows(server, "v") == {"fr": {"country": "fr", "total": 12}}
-    assert "payments for good" in str(server.get("/v1/views/v").json["warnings"])
+    assert "payments permanently" in str(server.get("/v1/views/v").json["warnings"])
 
 
 def test_in_warns_if_both_sides_mix_spellings_of_times(server):

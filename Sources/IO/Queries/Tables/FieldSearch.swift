@@ -33,7 +33,7 @@ final class FieldSearch {
     deadline = queries.services.clock.monotonic + Self.timeMax
   }
 
-  /// Replies with `plan.fieldQuestions` and their answers, possibly within this call.
+  /// Replies with `plan.fieldQuestions` and the presence of each field, possibly within this call.
   func answer(_ plan: ContinuousPlan, reply: @escaping (Result<[Field], SQLError>) -> Void) {
     var answers = plan.fieldQuestions
     func search(_ inputs: ArraySlice<ContinuousPlan.Input>) {

@@ -56,7 +56,7 @@ final class RefreshEvaluator: StepEvaluator {
       statement.tables[index].source = stores[index]
       guard !input.isTable, definition.keepMilliseconds == nil else { continue }
       plan.warnings.append(
-        "The view stores the records of \(input.table) for good, so its state grows with that "
+        "The view stores the records of \(input.table) permanently, so its state grows with that "
           + "stream. Set `keep` to drop the old ones.")
     }
     self.plan = plan

@@ -51,7 +51,7 @@ final class Block {
     /// Whether the item stands for a subquery and has at most one match, so that it is not part of a row's key.
     var isAuxiliary = false
     var clockGaps: [InputGate.Gap] = []
-    /// The comparisons with the clock that become false for good.
+    /// The comparisons with the clock that become false permanently.
     var expiringConditions: Set<String> = []
     var thresholds: [(comparison: InputGate.Threshold, source: Relation)] = []
 

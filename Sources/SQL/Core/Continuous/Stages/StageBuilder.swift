@@ -35,7 +35,7 @@ struct StageBuilder {
 
   /// Each stage follows those that it reads.
   private(set) var stages: [StageDefinition] = []
-  /// The plain streams whose records the view keeps for good.
+  /// The plain streams whose records the view keeps permanently.
   private(set) var storedStreams: Set<String> = []
   private(set) var readsClock = false
   private let planner: StagePlanner

@@ -69,9 +69,9 @@ final class StagedEvaluator: StepEvaluator {
   }
 
   private static func warning(aboutStoring stream: String) -> String {
-    "The view stores the records of \(stream) for good, so its state grows with that stream. If "
-      + "they are updates of rows, list \(stream) in `tables`. Otherwise add a condition such as "
-      + "_time > now() - ms('30d')."
+    "The view stores the records of \(stream) permanently, so its state grows with that stream. "
+      + "If they are updates of rows, list \(stream) in `tables`. Otherwise add a condition such "
+      + "as _time > now() - ms('30d')."
   }
 
   private static func readable(_ text: String, removesAliases: Bool = false) -> String {
