@@ -133,14 +133,18 @@ class Stream:
         self.discover()
 
     def discover(self):
-        """Starts a new log if the stream was created again, which a query or a problem's action can also do."""
-        if not self.exists and (response := self.tenant.client.call("GET", self.path, expect=(200, 404))).status == 200:
+        """Notes that a query or a problem's action has created the stream again, or has made it a table."""
+        if self.exists and not self.may_be_table:
+            return
+        response = self.tenant.client.call("GET", self.path, expect=(200, 404))
+        if response.status == 200 and not self.exists:
             self.log, self.cursor = Log(), None
-            self.log.is_table = response.json.get("table", False)
+        if response.json.get("table") and not self.log.is_table:
+            self.log.is_table, self.log.before_table = True, set(self.log.trimmed)
 
     def declare_table(self):
         self.tenant.client.call("PATCH", self.path, {"table": True})
-        self.log.is_table, self.log.before_table = True, set(self.log.trimmed)
+        self.discover()
 
     def delete(self):
         self.tenant.client.call("DELETE", f"{self.path}?force=true", expect=(204, 404))

@@ -30,7 +30,7 @@ def find(server, *expected):
 
 def perform(server, problem):
     for request in problem["action"]["requests"]:
-        response = server.request(request["method"], request["path"])
+        response = server.request(request["method"], request["path"], request.get("body"))
         assert response.status < 300, response
 
 
@@ -77,6 +77,20 @@ def test_the_action_of_a_view_without_its_input_makes_it_run(server, tmp_path):
     perform(server, problem)
     append(server, "moves", [{"item": "tray", "n": 2}])
     assert rows(server, "stock") == {"tray": {"item": "tray", "n": 2}}
+    find(server)
+
+
+@pytest.mark.parametrize("order", [("current", "history"), ("history", "current")])
+def test_the_actions_of_two_views_restore_their_table_in_either_order(server, order):
+    assert server.request("PUT", "/v1/streams/items", {"table": True}).status == 201
+    create(server, "views", "current", "SELECT count(*) AS n FROM items")
+    create(server, "views", "history", 'SELECT count(*) AS n FROM "items$history"')
+    assert server.request("DELETE", "/v1/streams/items?force=true").status == 204
+    find(server, *(("query_failed", name) for name in order))
+    listed = {problem["resource"]["name"]: problem for problem in server.get("/v1/problems").json["items"]}
+    for name in order:
+        perform(server, listed[name])
+    assert server.get("/v1/streams/items").json["table"]
     find(server)
 
 
