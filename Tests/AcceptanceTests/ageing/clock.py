@@ -65,9 +65,19 @@ class FastClock:
 
 
 def _is_running(pid: int) -> bool:
-    for thread in pathlib.Path(f"/proc/{pid}/task").iterdir():
+    """Includes the child processes, because a SQL worker can be in a step that the last leap has started."""
+    for thread in _threads(pid):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             name, _, fields = (thread / "stat").read_text().rpartition(") ")
             if fields[0] in "RD" and not name.endswith("(fast-clock"):
                 return True
+            if any(_is_running(int(child)) for child in (thread / "children").read_text().split()):
+                return True
     return False
+
+
+def _threads(pid: int) -> list[pathlib.Path]:
+    try:
+        return list(pathlib.Path(f"/proc/{pid}/task").iterdir())
+    except (FileNotFoundError, ProcessLookupError):
+        return []

@@ -19,7 +19,8 @@ GROWTH_MAX = 1.1
 """The random workload, and the timing of background work, change most measures a little."""
 JOURNALS = {
     "subscriptions/packing": 256 * KIB, "subscriptions/large-orders": 256 * KIB, "views/revenue": 4 * MIB,
-    "connectors/import": 4 * KIB, "streams/prices": 4 * MIB}
+    "connectors/import": 4 * KIB, "streams/prices": 4 * MIB, "views/visitors": 4 * MIB,
+    "views/load-times": 4 * MIB}
 """How much each journal may grow before the server compacts it."""
 UNPURGED_BYTES = 4 * MIB
 """A dedicated log keeps this many bytes of trimmed records before it purges them."""

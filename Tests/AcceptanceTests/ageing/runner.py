@@ -13,7 +13,7 @@ from .deployment import Deployment
 from .measures import Measure
 from .shop import Shop
 from .webhooks import AbandonedWebhooks
-from .workloads import DailyImport, PriceTable, ShortStreams, TieredStreams
+from .workloads import DailyImport, PriceTable, RecentVisits, ShortStreams, TieredStreams
 
 MONTH_DAYS = 30
 BUSY_DAYS = 24
@@ -39,7 +39,8 @@ class Run:
     def __init__(self, deployment: Deployment, plan: Plan, rng: random.Random) -> None:
         self.deployment, self.plan, self.rng = deployment, plan, rng
         self.shop, self.tiered = Shop(deployment, rng), TieredStreams(deployment, rng)
-        others = [kind(deployment, rng) for kind in (AbandonedWebhooks, ShortStreams, DailyImport, PriceTable)]
+        others = [
+            kind(deployment, rng) for kind in (AbandonedWebhooks, ShortStreams, DailyImport, PriceTable, RecentVisits)]
         self.workloads = [self.shop, self.tiered, *others]
 
     def run_month(self, month: int) -> None:

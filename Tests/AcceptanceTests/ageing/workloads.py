@@ -1,9 +1,13 @@
-"""What the application uses besides the tutorial's resources: tiered streams, short streams, a table and a source."""
+"""What the application uses besides the tutorial's resources: tiered and short streams, a table, views and a source."""
 
 import random
+import statistics
+from collections.abc import Callable
+from typing import Any
 
 from support.polling import until
 
+from .clock import DAY, HOUR
 from .deployment import Deployment
 from .workload import RetainedStream, Workload
 
@@ -117,3 +121,49 @@ class PriceTable(Workload):
             rows = [row["value"] for row in self.admin.get(f"/v1/views/{name}/rows?fresh=true")["items"]]
             assert {row["item"]: row["cents"] for row in rows} == self.cents
         self.admin.call("DELETE", "/v1/views/price-list")
+
+
+class RecentVisits(Workload):
+    """A view with stages and a refreshed view cover five days. No read wakes them, and each visitor is new."""
+
+    DAYS = 5
+    VISITORS = f"""
+        WITH recent AS (SELECT DISTINCT page, id FROM visits WHERE _time > now() - ms('{DAYS}d'))
+        SELECT page, count(*) AS value FROM recent GROUP BY page"""
+    LOAD_TIMES = "SELECT page, median(milliseconds) AS value FROM visits GROUP BY page"
+
+    def __init__(self, deployment: Deployment, rng: random.Random) -> None:
+        super().__init__(deployment, rng)
+        self.visits = RetainedStream(deployment, "visits", self.DAYS)
+        self.admin.call("PUT", "/v1/views/visitors", {"sql": self.VISITORS})
+        self.admin.call(
+            "PUT", "/v1/views/load-times", {"sql": self.LOAD_TIMES, "refresh": "1h", "keep": f"{self.DAYS}d"})
+
+    def work(self, day: float) -> None:
+        visit = {"id": len(self.visits.values), "page": self.rng.choice("ab"), "milliseconds": self.rng.randrange(999)}
+        self.visits.add(visit)
+        self.admin.call("POST", f"{self.visits.path}/records", visit)
+
+    def check(self) -> None:
+        # A visit at the start of the period may count or not, and the newest one may wait for the next refresh.
+        periods = [self.visits.younger_than(extra_seconds) for extra_seconds in (-2 * HOUR, 2 * HOUR)]
+        newest = self.visits.younger_than(HOUR - self.DAYS * DAY)
+        for view, aggregate, late in ("visitors", len, set()), ("load-times", statistics.median, newest):
+            accepted = [self._rows(aggregate, ids - omitted) for ids in periods for omitted in (set(), late)]
+            until(lambda view=view: {row["key"]: row["value"]["value"] for row in self._get(view, "/rows")["items"]},
+                  f"{view} to have the rows {accepted}", accept=accepted.__contains__)
+
+    def end_month(self) -> None:
+        """The last days of a month have no visits."""
+        until(lambda: [stage["rows"] for stage in self._get("visitors")["stages"]], "the stages to become empty",
+              accept=lambda rows: not any(rows))
+
+    def _get(self, view: str, suffix: str = "") -> Any:
+        return self.admin.get(f"/v1/views/{view}{suffix}")
+
+    def _rows(self, aggregate: Callable[[list[int]], float], ids: set[int]) -> dict[str, float]:
+        pages: dict[str, list[int]] = {}
+        for number in ids:
+            visit = self.visits.values[number]
+            pages.setdefault(visit["page"], []).append(visit["milliseconds"])
+        return {page: aggregate(times) for page, times in pages.items()}

@@ -127,9 +127,9 @@ class Layer(Continuous):
         self.chain_length = 1 + max(parent.chain_length for parent in parents)
 
     def statement(self):
-        template = self.graph.rng.choice(self.STATEMENTS)
-        self.parents = self.candidates if "{1}" in template else self.candidates[:1]
-        self.sql = template.format(*(f'"{parent.table}"' for parent in self.parents))
+        self.template = self.graph.rng.choice(self.STATEMENTS)
+        self.parents = self.candidates if "{1}" in self.template else self.candidates[:1]
+        self.sql = self.template.format(*(f'"{parent.table}"' for parent in self.parents))
         self.graph.trace(f"  {self} is {' '.join(self.sql.split())}")
         return {"sql": self.sql, "tables": sorted({parent.table for parent in self.parents})}
 
@@ -152,14 +152,33 @@ class Layer(Continuous):
 
 
 class LayeredView(Layer, AnyView):
-    STATEMENTS = (
+    INCREMENTAL = (
         """SELECT min(shard) AS shard, total % 3 AS bucket, count(DISTINCT records) AS records, sum(total) AS total
            FROM {0} GROUP BY 2""",
         "SELECT shard, bucket, records, total FROM {0} ORDER BY records DESC, total, shard, bucket LIMIT 2",
         """SELECT a.shard, b.bucket, a.records, a.total + b.total AS total
            FROM {0} a JOIN {1} b ON b.bucket = a.bucket""",
         """SELECT a.shard, a.bucket, count(b.total) AS records, max(a.total) AS total
-           FROM {0} a LEFT JOIN {1} b ON b.bucket = a.total % 5 GROUP BY 1, 2""")
+           FROM {0} a LEFT JOIN {1} b ON b.bucket = a.total % 5 GROUP BY 1, 2""",
+        # The following statements have stages.
+        """WITH ranked AS (
+             SELECT shard, bucket, records, total,
+               row_number() OVER (PARTITION BY shard ORDER BY total DESC, bucket, records) AS position
+             FROM {0})
+           SELECT shard, bucket, records, total FROM ranked WHERE position = 1""",
+        """SELECT a.shard, a.bucket, a.records, a.total FROM {0} a WHERE a.total >= (SELECT avg(b.total) FROM {1} b)
+           OR NOT EXISTS (SELECT 1 FROM {1} c WHERE c.bucket = a.total % 5)""",
+        """SELECT shard, bucket, records, total FROM {0}
+           UNION SELECT shard, bucket, 1, 0 FROM {1}""")
+    REFRESHED = (
+        "SELECT shard, bucket, records, sum(total) OVER (PARTITION BY shard) AS total FROM {0}",
+        """SELECT shard, bucket, records, total FROM {0}
+           EXCEPT SELECT shard, bucket, records, total FROM {1} WHERE total % 2 = 0""")
+    STATEMENTS = INCREMENTAL + REFRESHED
+
+    def statement(self):
+        settings = super().statement()
+        return {**settings, "refresh": "1s" if self.template in self.REFRESHED else None}
 
     def settings(self):
         return self.statement()
