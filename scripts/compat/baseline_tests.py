@@ -87,8 +87,8 @@ class Runner:
         arguments.write_text("\n".join([*deselected, *selection]), encoding="utf-8")
         command = [
             sys.executable, "-m", "pytest", "-q", "--tb=short", "--show-capture=no", "-r", "N",
-            f"--rootdir={self.tests.parents[1]}", "-o", "tmp_path_retention_policy=none",
-            # With this policy pytest does not lock its default directory, so a concurrent pytest run would delete it.
+            # Only this policy deletes a test's files when it ends. A whole run would leave about 80 GB.
+            f"--rootdir={self.tests.parents[1]}", "-o", "tmp_path_retention_policy=failed",
             f"--basetemp={self.tests.parents[2] / 'tmp'}",
             "-p", "no:cacheprovider", "-p", "xdist", "-p", "pool", "-p", "timeouts_plugin",
             "-p", "baseline_plugin",
