@@ -2,7 +2,7 @@
 import CSQLite
 import Wire
 
-final class CompiledStatement {
+package final class CompiledStatement {
   static let streamsMax = 32
 
   let connection: SQLConnection
@@ -19,7 +19,7 @@ final class CompiledStatement {
   private lazy var dashedNames = text.outline.dashedNames
   private lazy var likelyStrings = Set(text.outline.likelyStrings.map { text.tokens[$0].text })
 
-  var text: SQLText { schema.text }
+  package var text: SQLText { schema.text }
   var columns: TableColumns { schema.columns }
   var usesHeaders: Bool { plans.contains(where: \.usesHeaders) }
   private var plans: some Sequence<ScanPlan> { tables.lazy.flatMap(\.plans) }
@@ -99,7 +99,9 @@ final class CompiledStatement {
   /// - Parameters:
   ///   - sql: Another statement that reads this one's tables.
   ///   - columnKinds: The kinds of the columns that are not fields.
-  func parse(_ sql: String? = nil, columnKinds: [String: ValueKind] = [:], isAdHoc: Bool = false)
+  package func parse(
+    _ sql: String? = nil, columnKinds: [String: ValueKind] = [:], isAdHoc: Bool = false
+  )
     -> StatementRewriter?
   {
     StatementRewriter(

@@ -10,7 +10,8 @@
 // - JSON: locates fields in stored records without copying them.
 // - Functions: the allowlist, and the functions that replace or extend SQLite's.
 // - Results: encodes rows as JSON or CSV.
-// - Continuous: queries and views that run in steps and keep their state in a file.
+// - Continuous: queries and views that run in steps and keep their state in a file. `ContinuousEngine`, which drives
+//   them, and the planner of stages are in the unoptimized module `SQL`.
 //
 // `CompiledFilter` and `SQLEngine.run` both build on `CompiledStatement`. See docs/sql-reference.md for the semantics.
 import CSQLite

@@ -2,7 +2,7 @@
 import CSQLite
 import Wire
 
-struct StatementParameters {
+package struct StatementParameters {
   /// The JSON text of each value, by its name without a prefix.
   private var named: [String: [UInt8]] = [:]
   private var positional: [[UInt8]] = []
@@ -28,7 +28,7 @@ struct StatementParameters {
   }
 
   /// Returns the number that SQLite gives each parameter, by the index of its token.
-  static func numbers(in tokens: [SQLToken]) -> [Int: Int] {
+  package static func numbers(in tokens: [SQLToken]) -> [Int: Int] {
     var numbers: [Int: Int] = [:]
     var ofName: [String: Int] = [:]
     var highest = 0
@@ -58,7 +58,7 @@ struct StatementParameters {
     return kinds
   }
 
-  func value(named name: String?, at index: Int) -> [UInt8]? {
+  package func value(named name: String?, at index: Int) -> [UInt8]? {
     // SQLite numbers `$2` by its first use, like any other name.
     let position = name.flatMap { UInt16(Self.withoutPrefix($0)) }.map { Int($0) - 1 } ?? index
     return positional.indices.contains(position)

@@ -2,7 +2,7 @@
 import CSQLite
 import Wire
 
-final class ContinuousStatement {
+package final class ContinuousStatement {
   /// A table of the statement, whose records an operator supplies.
   final class Table: TableSource {
     var source: (any TableSource)?
@@ -22,7 +22,7 @@ final class ContinuousStatement {
     }
   }
 
-  enum Role {
+  package enum Role {
     /// The statement is maintained as it stands.
     case single
     /// The statement of a view that is split into stages or run again. It may have any form.
@@ -30,24 +30,24 @@ final class ContinuousStatement {
     case stage(StageOptions)
   }
 
-  let definition: ContinuousDefinition
+  package let definition: ContinuousDefinition
   /// Nil unless the statement is a stage.
   private(set) var stage: StageOptions?
   let kind: ContinuousDefinition.Kind
-  let compiled: CompiledStatement
+  package let compiled: CompiledStatement
   /// The sources in the order of the text, and then the entries of `join`.
-  let inputs: [ContinuousPlan.Input]
+  package let inputs: [ContinuousPlan.Input]
   /// One for each input.
   let tables: [Table]
   let usesEventTime: Bool
   /// Whether this is a view whose sources are tables.
   let isOverTables: Bool
-  let parameters: StatementParameters
+  package let parameters: StatementParameters
 
   var connection: SQLConnection { compiled.connection }
 
   /// Binds the definition's parameters. With a window, the operator binds `:start` and `:end`.
-  init(_ definition: ContinuousDefinition, as role: Role = .single) throws(SQLError) {
+  package init(_ definition: ContinuousDefinition, as role: Role = .single) throws(SQLError) {
     usesEventTime = definition.usesEventTime
     var presence: (any FieldPresence)?
     if case .whole(let fields) = role { presence = fields }
@@ -97,7 +97,7 @@ final class ContinuousStatement {
   }
 
   /// Returns the parts of the plan that do not depend on the evaluator, and takes the warnings of the compilation.
-  func makePlan() -> ContinuousPlan {
+  package func makePlan() -> ContinuousPlan {
     var plan = ContinuousPlan(
       kind: kind, inputs: inputs, columns: RowEncoder(compiled).columns.map(\.name),
       isStateless: false, usesEventTime: usesEventTime)
@@ -245,7 +245,7 @@ private final class TableCatalog: TableSource {
   private let definition: ContinuousDefinition
   private let isOverTables: Bool
 
-  init(_ definition: ContinuousDefinition, isOverTables: Bool) {
+  package init(_ definition: ContinuousDefinition, isOverTables: Bool) {
     (self.definition, self.isOverTables) = (definition, isOverTables)
   }
 

@@ -4,9 +4,9 @@ import NIOCore
 import Wire
 
 /// A table is stored by key. A stream is stored by time, shard and offset, so that `keep` deletes one range.
-final class RefreshEvaluator: StepEvaluator {
-  let plan: ContinuousPlan
-  let bank: StateBank
+package final class RefreshEvaluator: StepEvaluator {
+  package let plan: ContinuousPlan
+  package let bank: StateBank
   private let statement: ContinuousStatement
   private let state: StateFile
   private let intervalMilliseconds: Int64
@@ -22,7 +22,7 @@ final class RefreshEvaluator: StepEvaluator {
   private var times: (last: Int64, next: Int64)?
   private var key = ByteBuffer()
 
-  init(_ statement: ContinuousStatement, intervalMilliseconds: Int64, in state: StateFile)
+  package init(_ statement: ContinuousStatement, intervalMilliseconds: Int64, in state: StateFile)
     throws(SQLError)
   {
     let definition = statement.definition
@@ -75,9 +75,10 @@ final class RefreshEvaluator: StepEvaluator {
     return positions.count == select.groupTerms.count ? positions.map(Int32.init) : nil
   }
 
-  func stageRows() -> [Int] { [] }
+  package func stageRows() -> [Int] { [] }
 
-  func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration) throws(SQLError)
+  package func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration)
+    throws(SQLError)
     -> StepResult
   {
     state.bank = bank

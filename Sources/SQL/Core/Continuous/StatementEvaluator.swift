@@ -1,17 +1,17 @@
 // Evaluates the steps of one statement, in its half of a state file.
 import Wire
 
-final class StatementEvaluator: StepEvaluator {
+package final class StatementEvaluator: StepEvaluator {
   let statement: ContinuousStatement
-  let plan: ContinuousPlan
-  let bank: StateBank
+  package let plan: ContinuousPlan
+  package let bank: StateBank
   private let state: StateFile
   private let latestTables: [LatestTable]
   private let evaluator: any ContinuousOperator
   /// Set if `evaluator` is one.
   private let eventTime: EventTimeOperator?
 
-  init(_ statement: ContinuousStatement, in state: StateFile) throws(SQLError) {
+  package init(_ statement: ContinuousStatement, in state: StateFile) throws(SQLError) {
     (self.statement, self.state) = (statement, state)
     bank = StateBank(ofStatement: statement.definition.statementNumber)
     state.bank = bank
@@ -30,7 +30,7 @@ final class StatementEvaluator: StepEvaluator {
     self.plan = plan
   }
 
-  func stageRows() -> [Int] { [] }
+  package func stageRows() -> [Int] { [] }
 
   /// Returns how many rows the stored tables have gained since the last call.
   func takeAddedInputRows() -> Int {
@@ -54,7 +54,8 @@ final class StatementEvaluator: StepEvaluator {
       : try AggregateView(statement, outline: outline, state: state)
   }
 
-  func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration) throws(SQLError)
+  package func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration)
+    throws(SQLError)
     -> StepResult
   {
     state.bank = bank

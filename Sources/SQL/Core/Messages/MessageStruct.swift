@@ -46,26 +46,26 @@ package struct FieldCoder {
 
   /// Not inlining this method compiles it once for each type instead of once for each field.
   @inline(never)
-  mutating func callAsFunction<Field: MessageField>(_ field: inout Field) {
+  package mutating func callAsFunction<Field: MessageField>(_ field: inout Field) {
     guard isDecoding else { return field.write(to: &body) }
     guard isValid else { return }
     do { field = try Field(from: &body) } catch { isValid = false }
   }
 
   /// Codes the bytes as one block instead of one by one.
-  mutating func callAsFunction(bytes: inout [UInt8]?) {
+  package mutating func callAsFunction(bytes: inout [UInt8]?) {
     var buffer = bytes.map { ByteBuffer(bytes: $0) }
     self(&buffer)
     if isDecoding { bytes = buffer.map { Array(buffer: $0) } }
   }
 
   /// Codes a number that can be outside the range which `Int` fields allow.
-  mutating func callAsFunction(unbounded number: inout Int?) {
+  package mutating func callAsFunction(unbounded number: inout Int?) {
     var wide = number.map { Int64($0) }
     self(&wide)
     number = wide.map { Int($0) }
   }
 
   /// Makes decoding fail unless `condition` holds.
-  mutating func require(_ condition: Bool) { isValid = isValid && condition }
+  package mutating func require(_ condition: Bool) { isValid = isValid && condition }
 }

@@ -163,7 +163,7 @@ extension StatementRewriter {
   }
 
   /// Whether the expression adds a duration to a value that may be a time in text, as `at + ms('1h')` does.
-  func isShiftedTime(_ expression: Expression, depth: Int = 0) -> Bool {
+  package func isShiftedTime(_ expression: Expression, depth: Int = 0) -> Bool {
     guard depth < 4, kinds[expression] == .duration,
       let sum = names.origin(of: expression).expression, sum.kind == .infix, sum.name != "*"
     else { return false }

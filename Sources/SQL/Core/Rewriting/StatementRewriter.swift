@@ -4,19 +4,19 @@
 // the values that they meet. Errors and column names come from the statement as it was written.
 import Wire
 
-final class StatementRewriter {
+package final class StatementRewriter {
   static let uncheckedNote =
     "The statement is nested too deeply to be checked for mistakes, and it compares times in "
     + "text as "
     + "plain text. Split its longest expression with WITH."
 
-  let text: SQLText
-  let tree: SyntaxTree
-  let names: NameResolver
-  let kinds: ValueKinds
+  package let text: SQLText
+  package let tree: SyntaxTree
+  package let names: NameResolver
+  package let kinds: ValueKinds
   let declaredColumns: DeclaredColumns
   /// Nil unless a stream has a decimal column.
-  let decimals: DecimalTypes?
+  package let decimals: DecimalTypes?
   let connection: SQLConnection
   /// Whether the statement is ad hoc, so that it runs once and reads stored streams.
   let isAdHoc: Bool
@@ -42,7 +42,7 @@ final class StatementRewriter {
       names.subquery(of: source).map { (ObjectIdentifier($0.query), 1) }
     }, uniquingKeysWith: +)
 
-  var tokens: [SQLToken] { text.tokens }
+  package var tokens: [SQLToken] { text.tokens }
   var checks: ValueChecks { connection.checks }
 
   /// Returns nil if the statement exceeds the parser's limits.
@@ -146,7 +146,7 @@ final class StatementRewriter {
   }
 
   /// The same for expressions that differ only in spacing and in the case of keywords.
-  func signature(_ expression: Expression) -> [String] {
+  package func signature(_ expression: Expression) -> [String] {
     tokens[expression.withoutParentheses.range].map {
       $0.isName ? $0.text.asciiLowercased : $0.kind == .string ? "'" + $0.text : $0.text
     }

@@ -2,17 +2,17 @@
 import Wire
 
 /// A view stores each sum in the units that follow from these rules, so a later version must infer the same scales.
-final class DecimalTypes {
-  struct NumberType {
+package final class DecimalTypes {
+  package struct NumberType {
     /// The number of decimal places, or nil for a floating-point result. A value of an unknown type counts as an
     /// integer. `DecimalFunctions` keeps its fraction if it has one.
-    var scale: Int?
+    package var scale: Int?
     /// Whether the value derives from a decimal column.
     var isDeclared = false
 
     static let integer = NumberType(scale: 0)
 
-    var isDecimal: Bool { isDeclared && scale != nil }
+    package var isDecimal: Bool { isDeclared && scale != nil }
   }
 
   private static let scaleMax = 1000
@@ -35,7 +35,7 @@ final class DecimalTypes {
     (self.kinds, self.columns) = (kinds, columns)
   }
 
-  subscript(expression: Expression) -> NumberType {
+  package subscript(expression: Expression) -> NumberType {
     let id = ObjectIdentifier(expression)
     if let type = known[id] { return type }
     depth += 1

@@ -2,7 +2,7 @@
 import Wire
 
 /// The results are exact, so a binding never depends on which records happened to be read first.
-protocol FieldPresence: AnyObject {
+package protocol FieldPresence: AnyObject {
   /// Whether the field is declared, or any record has it. Nil if the stream has no records or cannot be read.
   func has(_ field: String, in stream: String) throws(SQLError) -> Bool?
   /// Whether a name that no stream has is bound to one of them anyway.

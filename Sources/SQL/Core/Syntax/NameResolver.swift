@@ -1,15 +1,15 @@
 // Traces a name to the table, field or result column that SQLite binds it to.
 
-final class NameResolver {
+package final class NameResolver {
   /// Where a value comes from, after following parentheses, aliases and the columns of subqueries.
-  enum Origin {
+  package enum Origin {
     /// A field or a metadata column.
     case column(Source, name: String)
     /// One expression for each `SELECT` of a compound subquery.
     case expressions([Expression])
     case unknown
 
-    var expression: Expression? {
+    package var expression: Expression? {
       if case .expressions(let all) = self, all.count == 1 { all[0] } else { nil }
     }
   }
@@ -35,7 +35,7 @@ final class NameResolver {
   }
 
   /// Returns the subquery or common table expression that a source reads, and its explicit column names.
-  func subquery(of source: Source) -> (columns: [Int], query: Query)? {
+  package func subquery(of source: Source) -> (columns: [Int], query: Query)? {
     if case .subquery(let query) = source.kind { return ([], query) }
     guard case .named = source.kind else { return nil }
     let name = folded(source.range.lowerBound)
@@ -43,16 +43,16 @@ final class NameResolver {
       .compactMap { $0.commonTables[name] }.first
   }
 
-  func stream(of source: Source) -> String? {
+  package func stream(of source: Source) -> String? {
     guard case .named = source.kind, subquery(of: source) == nil else { return nil }
     return SQLText.restoringNames(in: tokens[source.range.lowerBound].text)
   }
 
   /// Returns the item of a `FROM` clause that a column names directly. It is nil for an alias.
-  func source(of column: Expression) -> Source? { binding(of: column).source }
+  package func source(of column: Expression) -> Source? { binding(of: column).source }
 
   /// Returns the result column that has this lowercase alias.
-  func result(named name: String, in select: Select) -> Expression? {
+  package func result(named name: String, in select: Select) -> Expression? {
     let id = ObjectIdentifier(select)
     if aliases[id] == nil {
       let pairs = select.results.compactMap { result in
@@ -64,7 +64,7 @@ final class NameResolver {
   }
 
   /// Returns the result column that a term of `ORDER BY` or `GROUP BY` names or numbers, or the term itself.
-  func expression(ofTerm term: Expression) -> Expression {
+  package func expression(ofTerm term: Expression) -> Expression {
     let (inner, select) = (term.withoutParentheses, term.select)
     if inner.kind == .literal, tokens[inner.token].kind == .number, let number = Int(inner.name),
       select.results.indices.contains(number - 1),
@@ -78,7 +78,7 @@ final class NameResolver {
       ?? term
   }
 
-  func origin(of expression: Expression) -> Origin {
+  package func origin(of expression: Expression) -> Origin {
     let inner = expression.withoutParentheses
     depth += 1
     defer { depth -= 1 }
@@ -90,7 +90,7 @@ final class NameResolver {
     return source.flatMap { origin(ofColumn: tokens[inner.token].text, in: $0) } ?? .unknown
   }
 
-  func origin(ofResult index: Int, of query: Query) -> Origin {
+  package func origin(ofResult index: Int, of query: Query) -> Origin {
     let arms = query.selects.compactMap { select in
       select.results.indices.contains(index)
         && select.results[..<index].allSatisfy({ $0.expression != nil })
@@ -101,7 +101,7 @@ final class NameResolver {
   }
 
   /// Returns nil if the source has no such column.
-  func origin(ofColumn name: String, in source: Source) -> Origin? {
+  package func origin(ofColumn name: String, in source: Source) -> Origin? {
     let key = Key(owner: ObjectIdentifier(source), name: name.asciiLowercased)
     if let known = origins[key] { return known }
     depth += 1
@@ -115,12 +115,12 @@ final class NameResolver {
   }
 
   /// Returns the sources whose columns the `*` of a result list passes on.
-  func sources(ofStar star: Select.Result, in select: Select) -> [Source] {
+  package func sources(ofStar star: Select.Result, in select: Select) -> [Source] {
     guard let qualifier = star.nameToken.map(folded) else { return select.sources }
     return select.sources.filter { $0.qualifier.map(folded) == qualifier }
   }
 
-  func folded(_ token: Int) -> String { tokens[token].text.asciiLowercased }
+  package func folded(_ token: Int) -> String { tokens[token].text.asciiLowercased }
 
   private func findOrigin(ofColumn name: String, in source: Source) -> Origin? {
     let key = name.asciiLowercased

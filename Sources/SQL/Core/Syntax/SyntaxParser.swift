@@ -1,11 +1,11 @@
 // Parses SQLite's SELECT statements. SQLite still decides what is valid, so a failure has no message.
 
-struct SyntaxTree {
-  let root: Query
+package struct SyntaxTree {
+  package let root: Query
   /// Each query follows those that it contains.
   let queries: [Query]
 
-  var selects: [Select] { queries.flatMap(\.selects) }
+  package var selects: [Select] { queries.flatMap(\.selects) }
 
   /// Returns nil if the tokens are not one statement.
   init?(_ tokens: [SQLToken]) {

@@ -1,7 +1,7 @@
 // The structure of a statement. All positions are indices of its tokens.
 
-final class Expression {
-  enum Kind {
+package final class Expression {
+  package enum Kind {
     case literal, parameter, column, call, cast, collate, conditional
     /// An expression in parentheses, and a list of several.
     case group, row
@@ -11,24 +11,24 @@ final class Expression {
     case subquery, exists
   }
 
-  let kind: Kind
-  var range: ClosedRange<Int>
+  package let kind: Kind
+  package var range: ClosedRange<Int>
   /// The operator, the function's name, the column's name or the first token of a cast's type.
-  let token: Int
+  package let token: Int
   /// The lowercase form of `token`.
-  let name: String
-  let children: [Expression]
+  package let name: String
+  package let children: [Expression]
   /// The number of levels, which bounds recursion.
   let height: Int
-  var query: Query?
-  var filter: Expression?
-  var window: Window?
+  package var query: Query?
+  package var filter: Expression?
+  package var window: Window?
   /// The possible results of `CASE`, which are among `children`.
   var branches: [Expression] = []
   /// Whether the expression needs parentheses, because SQLite would group its tokens differently.
   var isRegrouped = false
-  unowned let select: Select
-  let clause: Select.Clause
+  package unowned let select: Select
+  package let clause: Select.Clause
 
   init(
     _ kind: Kind, _ range: ClosedRange<Int>, token: Int, name: String, children: [Expression],
@@ -44,36 +44,38 @@ final class Expression {
     height = children.reduce(0) { max($0, $1.height) } + 1
   }
 
-  var withoutParentheses: Expression { kind == .group ? children[0].withoutParentheses : self }
-  var isQualified: Bool { kind == .column && range.count > 1 }
-  var isEquality: Bool { kind == .infix && (name == "=" || name == "==") }
-  var isInequality: Bool { kind == .infix && ["<", "<=", ">", ">="].contains(name) }
-  var isComparison: Bool {
+  package var withoutParentheses: Expression {
+    kind == .group ? children[0].withoutParentheses : self
+  }
+  package var isQualified: Bool { kind == .column && range.count > 1 }
+  package var isEquality: Bool { kind == .infix && (name == "=" || name == "==") }
+  package var isInequality: Bool { kind == .infix && ["<", "<=", ">", ">="].contains(name) }
+  package var isComparison: Bool {
     isEquality || isInequality || (kind == .infix && ["!=", "<>", "is"].contains(name))
   }
 
-  var isAggregate: Bool {
+  package var isAggregate: Bool {
     kind == .call && window == nil
       && FunctionCatalog.isAggregate(name, argumentCount: children.count)
   }
 
   /// The children, and the expressions of a call's filter and window. Subqueries are not entered.
-  var parts: [Expression] {
+  package var parts: [Expression] {
     filter == nil && window == nil
       ? children : children + (filter.map { [$0] } ?? []) + (window?.expressions ?? [])
   }
 
-  func contains(where predicate: (Expression) -> Bool) -> Bool {
+  package func contains(where predicate: (Expression) -> Bool) -> Bool {
     predicate(self) || parts.contains { $0.contains(where: predicate) }
   }
 
-  func forEach(_ body: (Expression) -> Void) {
+  package func forEach(_ body: (Expression) -> Void) {
     body(self)
     for part in parts { part.forEach(body) }
   }
 
   /// Returns the operands of a chain of `AND` or `OR`, or the expression itself.
-  func operands(of operation: String) -> [Expression] {
+  package func operands(of operation: String) -> [Expression] {
     var operands: [Expression] = []
     var pending = [self]
     while let next = pending.popLast()?.withoutParentheses {
@@ -87,18 +89,18 @@ final class Expression {
   }
 }
 
-struct OrderTerm {
-  var expression: Expression
+package struct OrderTerm {
+  package var expression: Expression
   var isDescending: Bool
   /// The last token, after `DESC` and `NULLS LAST`.
-  var end: Int
+  package var end: Int
 }
 
-final class Window {
+package final class Window {
   /// The lowercase name of the window that this one is or extends.
-  var base: String?
-  var partition: [Expression] = []
-  var order: [OrderTerm] = []
+  package var base: String?
+  package var partition: [Expression] = []
+  package var order: [OrderTerm] = []
   /// `rows`, `range` or `groups`.
   var frame: String?
   /// Whether a bound of the frame is a distance, as in `7 PRECEDING`.
@@ -108,25 +110,25 @@ final class Window {
 }
 
 /// One item of a `FROM` clause.
-final class Source {
-  enum Kind {
+package final class Source {
+  package enum Kind {
     /// A stream or a common table expression.
     case named
     case subquery(Query)
     case function([Expression])
   }
 
-  let kind: Kind
+  package let kind: Kind
   /// The tokens, including the alias.
-  var range: ClosedRange<Int>
+  package var range: ClosedRange<Int>
   /// The token by which columns are qualified.
   var qualifier: Int?
   /// Whether an outer join can supply NULL instead of its row.
-  var isOptional = false
-  var condition: Expression?
+  package var isOptional = false
+  package var condition: Expression?
   /// The names in its `USING` clause.
-  var joinColumnTokens: [Int] = []
-  unowned let select: Select
+  package var joinColumnTokens: [Int] = []
+  package unowned let select: Select
 
   init(_ kind: Kind, _ range: ClosedRange<Int>, in select: Select) {
     self.kind = kind
@@ -136,56 +138,56 @@ final class Source {
 }
 
 /// One `SELECT` or `VALUES`.
-final class Select {
-  enum Clause { case result, from, condition, groupBy, having, orderBy, other }
+package final class Select {
+  package enum Clause { case result, from, condition, groupBy, having, orderBy, other }
 
-  struct Result {
+  package struct Result {
     /// Nil for `*`.
-    var expression: Expression?
+    package var expression: Expression?
     /// The alias, or the qualifier of `*`.
-    var nameToken: Int?
+    package var nameToken: Int?
   }
 
-  var results: [Result] = []
+  package var results: [Result] = []
   /// The rows of `VALUES`, which has no `results`.
-  var rows: [Expression] = []
-  var sources: [Source] = []
-  var condition: Expression?
-  var groupTerms: [Expression] = []
-  var having: Expression?
+  package var rows: [Expression] = []
+  package var sources: [Source] = []
+  package var condition: Expression?
+  package var groupTerms: [Expression] = []
+  package var having: Expression?
   var windows: [(name: String, definition: Window)] = []
-  var isDistinct = false
+  package var isDistinct = false
   /// Whether it has a `RIGHT` or `FULL` join, or a join in parentheses.
-  var hasIrregularJoin = false
+  package var hasIrregularJoin = false
   /// The lowercase names in its `USING` clauses.
   var joinColumns: Set<String> = []
   var joinColumnTokens: [Int] { sources.flatMap(\.joinColumnTokens) }
   /// The `UNION`, `EXCEPT` or `INTERSECT` before it, unless it is the first of its query.
-  var operatorToken = 0
+  package var operatorToken = 0
   /// The last token of `FROM`, and the last one before the place of `HAVING`.
-  var sourcesEnd = 0
+  package var sourcesEnd = 0
   var groupingEnd = 0
   /// The clause that the parser is reading.
   var currentClause = Clause.result
-  unowned let query: Query
+  package unowned let query: Query
 
   init(in query: Query) { self.query = query }
 
   /// The `ORDER BY` terms, unless they belong to a compound statement.
-  var order: [OrderTerm] { query.selects.count == 1 ? query.order : [] }
+  package var order: [OrderTerm] { query.selects.count == 1 ? query.order : [] }
 
   /// The expressions that are evaluated after grouping.
-  var outputs: [Expression] {
+  package var outputs: [Expression] {
     results.compactMap(\.expression) + (having.map { [$0] } ?? []) + order.map(\.expression)
   }
 
-  var isAggregate: Bool {
+  package var isAggregate: Bool {
     !groupTerms.isEmpty || outputs.contains { $0.contains(where: \.isAggregate) }
   }
 
   var hasWindowCall: Bool { outputs.contains { $0.contains { $0.window != nil } } }
 
-  var expressions: [Expression] {
+  package var expressions: [Expression] {
     var all = outputs + rows + groupTerms + windows.flatMap(\.definition.expressions)
     for source in sources {
       if case .function(let arguments) = source.kind { all += arguments }
@@ -196,21 +198,21 @@ final class Select {
 }
 
 /// A statement or subquery, with the clauses that apply to all of its `SELECT`s.
-final class Query {
+package final class Query {
   /// By their lowercase names. `columns` has the tokens of an explicit list of columns.
   var commonTables: [String: (columns: [Int], query: Query)] = [:]
-  var selects: [Select] = []
+  package var selects: [Select] = []
   /// Whether it combines its `SELECT`s by anything other than `UNION ALL`.
   var hasSetOperation = false
   /// Whether it is a common table expression that is declared `MATERIALIZED`.
   var isMaterialized = false
-  var order: [OrderTerm] = []
+  package var order: [OrderTerm] = []
   /// The limit, and the offset if there is one.
-  var limits: [Expression] = []
-  var range = 0...0
+  package var limits: [Expression] = []
+  package var range = 0...0
   unowned let parent: Query?
   /// The `SELECT` whose columns a correlated subquery can name.
-  unowned let outer: Select?
+  package unowned let outer: Select?
 
   init(parent: Query?, outer: Select?) {
     self.parent = parent

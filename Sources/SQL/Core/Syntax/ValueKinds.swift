@@ -1,7 +1,7 @@
 // Infers what is certain about an expression's values before the statement runs.
 import Wire
 
-enum ValueKind {
+package enum ValueKind {
   case unknown, null, number
   /// A `DECIMAL` that a view's group stores.
   case decimal
@@ -18,10 +18,10 @@ enum ValueKind {
   /// Any other text.
   case text
 
-  var isNumeric: Bool {
+  package var isNumeric: Bool {
     [.number, .decimal, .floating, .predicate, .instant, .duration].contains(self)
   }
-  var isText: Bool { [.plainText, .timeText, .text].contains(self) }
+  package var isText: Bool { [.plainText, .timeText, .text].contains(self) }
 
   init(text: String) {
     var text = text
@@ -32,7 +32,7 @@ enum ValueKind {
   }
 }
 
-final class ValueKinds {
+package final class ValueKinds {
   private static let numberFunctions = StatementOutline.words(
     """
     abs array_contains avg ceil ceiling count cume_dist dense_rank exp floor instr \
@@ -62,7 +62,7 @@ final class ValueKinds {
     self.declared = declared
   }
 
-  subscript(expression: Expression) -> ValueKind {
+  package subscript(expression: Expression) -> ValueKind {
     let id = ObjectIdentifier(expression)
     if let kind = known[id] { return kind }
     depth += 1
@@ -74,7 +74,7 @@ final class ValueKinds {
     return kind
   }
 
-  subscript(origin: NameResolver.Origin) -> ValueKind {
+  package subscript(origin: NameResolver.Origin) -> ValueKind {
     switch origin {
     case .column(_, "_time"): .instant
     case .column(_, "_shard"), .column(_, "_offset"): .number

@@ -6,8 +6,8 @@
 ///
 /// `*` expands to all visible columns. In a result, that whole run is replaced by the members of the first column,
 /// which holds the record. In a subquery, the other columns pass the fields on.
-struct TableColumns {
-  enum Metadata: Int, CaseIterable {
+package struct TableColumns {
+  package enum Metadata: Int, CaseIterable {
     case value = 1
     case key, time, shard, offset, headers
 
@@ -22,7 +22,7 @@ struct TableColumns {
       }
     }
 
-    var type: String {
+    package var type: String {
       switch self {
       case .value, .headers: "BLOB"
       case .key: "TEXT"
@@ -30,7 +30,7 @@ struct TableColumns {
       }
     }
 
-    static func named(_ name: String) -> Metadata? { allCases.first { $0.name == name } }
+    package static func named(_ name: String) -> Metadata? { allCases.first { $0.name == name } }
   }
 
   struct Field {

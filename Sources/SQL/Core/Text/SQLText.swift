@@ -1,8 +1,8 @@
 // The user's SQL text, the rewritten form that SQLite compiles, and the mapping of positions between them.
 import Wire
 
-struct SQLText {
-  let outline: StatementOutline
+package struct SQLText {
+  package let outline: StatementOutline
   let clause: SQLError.Clause
   private let bytes: [UInt8]
   /// The bytes that the user wrote. The others wrap an expression in a statement.
@@ -17,7 +17,8 @@ struct SQLText {
   /// A Unicode noncharacter, which marks internal names and is rejected in the user's.
   static let marker = Unicode.Scalar(0xfdd0 as UInt16).unsafelyUnwrapped
 
-  init(_ text: String, in clause: SQLError.Clause, prefix: String = "", suffix: String = "") {
+  package init(_ text: String, in clause: SQLError.Clause, prefix: String = "", suffix: String = "")
+  {
     self.clause = clause
     bytes = Array(prefix.utf8) + text.utf8 + suffix.utf8
     userRange = prefix.utf8.count..<(bytes.count - suffix.utf8.count)
@@ -27,7 +28,7 @@ struct SQLText {
     }
   }
 
-  var tokens: [SQLToken] { outline.tokens }
+  package var tokens: [SQLToken] { outline.tokens }
 
   /// The indices of the tokens that the user wrote.
   var userTokens: [Int] {
@@ -35,7 +36,7 @@ struct SQLText {
   }
 
   /// The text for SQLite.
-  var rewritten: [UInt8] {
+  package var rewritten: [UInt8] {
     var result: [UInt8] = []
     var position = 0
     for (index, text) in replacements.ordered(by: { $0.key < $1.key }) {
@@ -46,10 +47,10 @@ struct SQLText {
     return result + bytes[position...]
   }
 
-  mutating func replace(_ index: Int, with text: String) { replacements[index] = text }
+  package mutating func replace(_ index: Int, with text: String) { replacements[index] = text }
 
   /// Removes what `qualify` added from the name of a result column.
-  func withoutQualifiers(_ name: String) -> String {
+  package func withoutQualifiers(_ name: String) -> String {
     Set(qualifiers.values).reduce(name) { $0.replacing($1, with: "") }
   }
 
@@ -64,7 +65,7 @@ struct SQLText {
   }
 
   /// Returns the original text from the first to the last of these tokens.
-  func source(of range: Range<Int>) -> String {
+  package func source(of range: Range<Int>) -> String {
     guard let first = range.first, let last = range.last else { return "" }
     return String(
       decoding: bytes[tokens[first].range.lowerBound..<tokens[last].range.upperBound], as: UTF8.self
@@ -86,13 +87,13 @@ struct SQLText {
   func internalName(_ index: Int) -> String { internalNames[index] ?? tokens[index].text }
 
   /// Removes what `distinguish` appended from a column name or message of SQLite.
-  static func restoringNames(in text: String) -> String {
+  package static func restoringNames(in text: String) -> String {
     let parts = text.unicodeScalars.split(separator: marker, omittingEmptySubsequences: false)
     return stride(from: 0, to: parts.count, by: 2).map { String(parts[$0]) }.joined()
   }
 
   /// Returns the token at a byte offset of `rewritten`.
-  func token(atRewrittenOffset offset: Int) -> Int? {
+  package func token(atRewrittenOffset offset: Int) -> Int? {
     var growth = 0
     return tokens.indices.first { index in
       let range = tokens[index].range
@@ -114,7 +115,7 @@ struct SQLText {
     return bytes[userRange.lowerBound..<end].count { !UTF8.isContinuation($0) }
   }
 
-  func error(_ message: String, at index: Int?) -> SQLError {
+  package func error(_ message: String, at index: Int?) -> SQLError {
     SQLError(.invalid, message, in: clause, at: index.map(position))
   }
 

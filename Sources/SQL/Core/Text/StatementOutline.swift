@@ -4,7 +4,7 @@ import Wire
 /// A one-pass summary of a statement's structure. It is not a parser: SQLite decides what is valid and what a name
 /// refers to, and the outline only guides which columns are declared and where errors point. Unlike `SyntaxTree`,
 /// it exists for any text, including invalid statements.
-struct StatementOutline {
+package struct StatementOutline {
   enum Role {
     case other, function, table, tableFunction
     /// A name that can refer to a column.
@@ -91,7 +91,7 @@ struct StatementOutline {
   }
 
   /// Returns the `syntax` of the token at `index`, or "" if there is none.
-  func syntax(at index: Int) -> String {
+  package func syntax(at index: Int) -> String {
     tokens.indices.contains(index) ? tokens[index].syntax : ""
   }
 

@@ -154,7 +154,7 @@ extension SQLText {
   }
 
   /// Returns the reason for rejecting a token that reads the clock or calls `random()`.
-  func nondeterminism(at index: Int, in subject: String) -> String? {
+  package func nondeterminism(at index: Int, in subject: String) -> String? {
     let name = tokens[index].text.asciiLowercased
     let isClockKeyword = tokens[index].kind == .word && FunctionCatalog.clockKeywords.contains(name)
     guard outline.contexts[index].role == .function || isClockKeyword else { return nil }

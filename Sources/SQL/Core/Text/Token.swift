@@ -1,8 +1,8 @@
 // Splits SQL text into tokens by the same rules as SQLite.
 import CSQLite
 
-struct SQLToken {
-  enum Kind {
+package struct SQLToken {
+  package enum Kind {
     /// A keyword or an unquoted name.
     case word
     /// A name in double quotes, backticks or brackets.
@@ -12,13 +12,13 @@ struct SQLToken {
     case unterminated
   }
 
-  var kind: Kind
+  package var kind: Kind
   /// The token's bytes in the text.
-  var range: Range<Int>
+  package var range: Range<Int>
   /// The text without quotes and quote escapes.
-  var text: String
+  package var text: String
   /// The lowercase form of a word, or the text of a symbol. It is empty for other kinds.
-  var syntax = ""
+  package var syntax = ""
   var isDoubleQuoted = false
 
   var isName: Bool { kind == .word || kind == .quotedName }
@@ -26,7 +26,7 @@ struct SQLToken {
   var isKeyword: Bool { kind == .word && text.isSQLKeyword }
 
   /// Returns the tokens of `bytes`, without whitespace and comments.
-  static func all(in bytes: [UInt8]) -> [SQLToken] {
+  package static func all(in bytes: [UInt8]) -> [SQLToken] {
     var tokenizer = Tokenizer(bytes: bytes)
     var tokens: [SQLToken] = []
     while let token = tokenizer.next() { tokens.append(token) }
@@ -155,14 +155,14 @@ extension UInt8 {
 
 extension String {
   /// The form in which SQLite compares names.
-  var asciiLowercased: String {
+  package var asciiLowercased: String {
     String(decoding: utf8.map { $0 &- 65 < 26 ? $0 | 0x20 : $0 }, as: UTF8.self)
   }
 
   var isSQLKeyword: Bool { sqlite3_keyword_check(self, Int32(utf8.count)) != 0 }
 
   /// The text as a quoted SQL name.
-  var sqlQuoted: String {
+  package var sqlQuoted: String {
     let escaped = utf8.flatMap { $0 == UInt8(ascii: "\"") ? [$0, $0] : [$0] }
     return "\"" + String(decoding: escaped, as: UTF8.self) + "\""
   }

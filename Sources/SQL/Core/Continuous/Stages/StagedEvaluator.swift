@@ -2,7 +2,7 @@
 import NIOCore
 import Wire
 
-final class StagedEvaluator: StepEvaluator {
+package final class StagedEvaluator: StepEvaluator {
   private struct Stage {
     let evaluator: StatementEvaluator
     let definition: StageDefinition
@@ -22,8 +22,8 @@ final class StagedEvaluator: StepEvaluator {
   private static let clockIndex = 255
   private static let stepTarget = Duration.milliseconds(500)
 
-  let plan: ContinuousPlan
-  let bank: StateBank
+  package let plan: ContinuousPlan
+  package let bank: StateBank
   private let statement: ContinuousStatement
   private let state: StateFile
   private var stages: [Stage] = []
@@ -31,15 +31,15 @@ final class StagedEvaluator: StepEvaluator {
   /// A stage cannot stop after some of its input, so a step takes only as many records as have been quick.
   private var recordsPerStep = 1024
 
-  init(
-    _ statement: ContinuousStatement, _ builder: StageBuilder, warnings: [String],
+  package init(
+    _ statement: ContinuousStatement, _ stagePlan: StagePlan, warnings: [String],
     in state: StateFile
   )
     throws(SQLError)
   {
     (self.statement, self.state) = (statement, state)
     bank = StateBank(ofStatement: statement.definition.statementNumber)
-    for stage in builder.stages {
+    for stage in stagePlan.stages {
       do throws(SQLError) {
         let compiled = try ContinuousStatement(stage.definition, as: .stage(stage.options))
         let inputs = compiled.inputs.map { input in
@@ -54,17 +54,17 @@ final class StagedEvaluator: StepEvaluator {
       }
     }
     var plan = statement.makePlan()
-    plan.stages = builder.stages.map { stage in
+    plan.stages = stagePlan.stages.map { stage in
       Self.readable(
         stage.output.map { "\($0.sqlQuoted) AS (\(stage.definition.sql))" } ?? stage.definition.sql)
     }
-    plan.readsClock = builder.readsClock
+    plan.readsClock = stagePlan.readsClock
     plan.hasTopList = stages.last?.evaluator.plan.hasTopList == true
     plan.keyColumn = stages.last?.evaluator.plan.keyColumn
-    plan.warnings += warnings + builder.storedStreams.ordered().map(Self.warning(aboutStoring:))
+    plan.warnings += warnings + stagePlan.storedStreams.ordered().map(Self.warning(aboutStoring:))
     self.plan = plan
     var texts = ByteBuffer()
-    for stage in builder.stages { texts.writeString(stage.definition.sql) }
+    for stage in stagePlan.stages { texts.writeString(stage.definition.sql) }
     planHash = Int64(bitPattern: texts.withUnsafeReadableBytes { KeyHash.xxh64($0) } | 1)
   }
 
@@ -84,14 +84,15 @@ final class StagedEvaluator: StepEvaluator {
     return text
   }
 
-  func stageRows() throws(SQLError) -> [Int] {
+  package func stageRows() throws(SQLError) -> [Int] {
     try stages.indices.map { index throws(SQLError) in
       let counts = try counts(of: index)
       return Int(counts.rows + counts.inputRows)
     }
   }
 
-  func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration) throws(SQLError)
+  package func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration)
+    throws(SQLError)
     -> StepResult
   {
     state.bank = bank

@@ -43,7 +43,7 @@ enum Keyspace: UInt8 {
 }
 
 /// One half of a state file. A view builds the state of its next statement in the half that it does not use.
-enum StateBank: UInt8 {
+package enum StateBank: UInt8 {
   case first = 0
   case second = 32
 

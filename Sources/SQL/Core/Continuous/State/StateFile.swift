@@ -11,7 +11,7 @@ import Wire
 /// - The table `large` has the values of exactly those keys whose value in `state` is NULL.
 /// - Each entry is either in the table or, if its keyspace is large, in one of the `MergeTrees`.
 /// - Anything else in the file, such as an index, can be derived from the table.
-final class StateFile {
+package final class StateFile {
   /// The `user_version` of the file. It becomes `MergeTrees.format` with the first tree. A file with a later one is
   /// replaced.
   private static let format = 2
@@ -27,15 +27,16 @@ final class StateFile {
   static let selectRange = "SELECT \(columns) FROM state WHERE k >= ?1 AND k < ?2 ORDER BY k"
   static let selectVersion = "SELECT step, checkpoint FROM version"
 
-  let path: String
+  package let path: String
   let connection: StateConnection
+  package var isCorrupt: Bool { connection.isCorrupt }
   /// The rows of a view, or the records that a query holds. Operators keep it current, and it is saved with each step.
   var rowCount: Int {
     get { rowCounts[bank == .first ? 0 : 1] }
     set { rowCounts[bank == .first ? 0 : 1] = newValue }
   }
   /// The half of the file that belongs to the statement which is being set up or evaluated.
-  var bank = StateBank.first
+  package var bank = StateBank.first
   private var rowCounts = [0, 0]
   private var savedRowCounts = [0, 0]
   private var hasLargeEntries: Bool
@@ -49,7 +50,9 @@ final class StateFile {
   private let selectVersion, updateVersion, pageCount: OpaquePointer?
 
   /// Opens the file, and replaces it if it is corrupt or has another format.
-  static func open(path: String, isTemporary: Bool, tuning: MergeTreeTuning = .forThisProcess)
+  package static func open(
+    path: String, isTemporary: Bool, tuning: MergeTreeTuning = .forThisProcess
+  )
     throws(SQLError) -> StateFile
   {
     do {
@@ -65,7 +68,7 @@ final class StateFile {
       path: path, connection: StateConnection(path: path), isTemporary: isTemporary, tuning)
   }
 
-  static func remove(at path: String) {
+  package static func remove(at path: String) {
     // A log without its database is ignored, but a database without its log can be inconsistent.
     for suffix in ["", "-wal", "-journal"] { unlink(path + suffix) }
   }
@@ -120,12 +123,12 @@ final class StateFile {
   // MARK: Transactions
 
   /// Starts a transaction unless one is open.
-  func begin() throws(SQLError) {
+  package func begin() throws(SQLError) {
     if connection.isCorrupt { throw connection.markCorrupt() }
     if sqlite3_get_autocommit(connection.handle) != 0 { try connection.execute("BEGIN") }
   }
 
-  func commit(_ version: StateVersion) throws(SQLError) {
+  package func commit(_ version: StateVersion) throws(SQLError) {
     try begin()
     if Invariants.isEnabled { checkInvariants() }
     reader.releaseValue()
@@ -143,17 +146,17 @@ final class StateFile {
     isReplaying = false
   }
 
-  func version() throws(SQLError) -> StateVersion {
+  package func version() throws(SQLError) -> StateVersion {
     try StateVersion(selectedBy: selectVersion, on: connection)
   }
 
   /// Does not count the replaced entries that merge trees still hold, so that a deletion frees space at once.
-  func size() throws(SQLError) -> StateSize {
+  package func size() throws(SQLError) -> StateSize {
     StateSize(bytes: try connection.usedBytes() - trees.overheadBytes, rows: rowCount)
   }
 
   /// Frees the caches.
-  func releaseMemory() {
+  package func releaseMemory() {
     sqlite3_db_release_memory(connection.handle)
     for tree in trees.all { tree.releaseMemory() }
   }
@@ -226,7 +229,7 @@ final class StateFile {
   // MARK: The journal
 
   /// Ends a step, and returns its changes.
-  func takeChanges() throws(SQLError) -> [ByteBuffer] {
+  package func takeChanges() throws(SQLError) -> [ByteBuffer] {
     for index in rowCounts.indices where rowCounts[index] != savedRowCounts[index] {
       try put(Self.rowCountKeys[index], number: Int64(rowCounts[index]))
     }
@@ -244,7 +247,7 @@ final class StateFile {
     precondition(rowCounts.allSatisfy { $0 >= 0 }, "more rows were removed than added")
   }
 
-  func replay(_ blocks: [ByteBuffer]) throws(SQLError) {
+  package func replay(_ blocks: [ByteBuffer]) throws(SQLError) {
     try begin()
     if !isReplaying { try connection.execute(Self.replayCache) }
     isReplaying = true
@@ -254,7 +257,7 @@ final class StateFile {
   }
 
   /// Adds the next entries to the changes.
-  func sweep(_ sweep: ContinuousStep.Sweep) throws(SQLError) -> StepResult.SweepProgress {
+  package func sweep(_ sweep: ContinuousStep.Sweep) throws(SQLError) -> StepResult.SweepProgress {
     let start = sweep.position ?? ByteBuffer()
     defer { withExtendedLifetime(start) {} }
     let before = changes.byteCount

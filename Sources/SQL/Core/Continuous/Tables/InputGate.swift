@@ -6,37 +6,51 @@
 import NIOCore
 import Wire
 
-final class InputGate {
+package final class InputGate {
   /// The difference between the sides of a comparison with the clock, which changes by one in each millisecond.
-  struct Gap {
-    var sql: String
+  package struct Gap {
+    package var sql: String
     var grows: Bool
+
+    package init(sql: String, grows: Bool) { (self.sql, self.grows) = (sql, grows) }
   }
 
   /// A comparison of each row with the only row of an earlier stage.
-  struct Threshold {
+  package struct Threshold {
     /// The name of that row's column, and of its copy.
-    var name: String
+    package var name: String
     /// The compared value of the input's row.
-    var sql: String
+    package var sql: String
     /// Whether only the rows that equal the former or the current value can change.
     var isEquality: Bool
-    var stage: UInt8 = 0
+    package var stage: UInt8 = 0
+
+    package init(name: String, sql: String, isEquality: Bool) {
+      (self.name, self.sql, self.isEquality) = (name, sql, isEquality)
+    }
   }
 
   /// One occurrence of the input in `FROM`.
-  struct Use {
-    var alias: String
+  package struct Use {
+    package var alias: String
     var table: String
     /// The conditions that name no other table, without and with the clock.
-    var filter: String
-    var timeFilter: String
-    var gaps: [Gap]
-    var thresholds: [Threshold]
+    package var filter: String
+    package var timeFilter: String
+    package var gaps: [Gap]
+    package var thresholds: [Threshold]
+
+    package init(
+      alias: String, table: String, filter: String, timeFilter: String, gaps: [Gap],
+      thresholds: [Threshold]
+    ) {
+      (self.alias, self.table, self.filter, self.timeFilter) = (alias, table, filter, timeFilter)
+      (self.gaps, self.thresholds) = (gaps, thresholds)
+    }
   }
 
-  struct Rules {
-    enum Kind {
+  package struct Rules {
+    package enum Kind {
       case table
       /// The result of an earlier stage, where only `null` deletes.
       case stage
@@ -44,11 +58,13 @@ final class InputGate {
       case stream
     }
 
-    var kind: Kind
-    var uses: [Use] = []
+    package var kind: Kind
+    package var uses: [Use] = []
 
-    var readsClock: Bool { uses.contains { !$0.gaps.isEmpty } }
-    var changesRecords: Bool {
+    package init(kind: Kind) { self.kind = kind }
+
+    package var readsClock: Bool { uses.contains { !$0.gaps.isEmpty } }
+    package var changesRecords: Bool {
       kind == .stream || readsClock || uses.contains { !$0.thresholds.isEmpty }
     }
   }
@@ -59,12 +75,12 @@ final class InputGate {
   private static let clockName = StageText.hidden + "now"
   private static let keyName = StageText.hidden + "key"
 
-  static func clock(of alias: String) -> String { "ms(\(header(clockName, of: alias)))" }
-  static func header(_ name: String, of alias: String) -> String {
+  package static func clock(of alias: String) -> String { "ms(\(header(clockName, of: alias)))" }
+  package static func header(_ name: String, of alias: String) -> String {
     "\(alias)._headers ->> '\(name)'"
   }
 
-  static func originalKey(of alias: String) -> String {
+  package static func originalKey(of alias: String) -> String {
     "CAST(\(header(keyName, of: alias)) AS TEXT)"
   }
 

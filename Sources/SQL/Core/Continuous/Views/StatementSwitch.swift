@@ -4,7 +4,7 @@ import Wire
 
 /// Readers switch in one commit. The differences between the old and the new rows follow in the view's changes, over
 /// as many steps as they need. They are harmless to a client that has read the new rows already.
-struct StatementSwitch {
+package struct StatementSwitch {
   /// The number of the statement whose rows are visible.
   static let visibleKey = ByteBuffer(bytes: [0x70, 0])
   /// The number of the statement that is being built.
@@ -16,11 +16,15 @@ struct StatementSwitch {
   let definition: ContinuousDefinition
   let state: StateFile
 
+  package init(definition: ContinuousDefinition, state: StateFile) {
+    (self.definition, self.state) = (definition, state)
+  }
+
   private var bank: StateBank { StateBank(ofStatement: definition.statementNumber) }
 
   /// Brings the file in line with the definition.
   /// - Returns: The next differences, or nil if the statements can take in records.
-  func advance() throws(SQLError) -> [OutputRecord]? {
+  package func advance() throws(SQLError) -> [OutputRecord]? {
     if try state.number(at: Self.visibleKey) != definition.statementNumber {
       try state.put(Self.visibleKey, number: definition.statementNumber)
       try state.put(Self.cursorKey, KeyRange(.rows, in: bank).start)

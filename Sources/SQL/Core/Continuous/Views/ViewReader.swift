@@ -3,14 +3,14 @@ import CSQLite
 import NIOCore
 import Wire
 
-final class ViewFileReader {
+package final class ViewFileReader {
   private let state: StateFile
   private var latest: ViewSnapshot?
   private var pinned: [Int: ViewSnapshot] = [:]
 
-  init(of state: StateFile) { self.state = state }
+  package init(of state: StateFile) { self.state = state }
 
-  func rows(_ request: RowsRequest) throws(SQLError) -> RowsPage {
+  package func rows(_ request: RowsRequest) throws(SQLError) -> RowsPage {
     let snapshot = try snapshot(numbered: request.snapshot)
     defer {
       if request.snapshot == nil { snapshot.end() }
@@ -20,7 +20,7 @@ final class ViewFileReader {
     return try snapshot.read(request.selection)
   }
 
-  func release(snapshot: Int) { pinned[snapshot] = nil }
+  package func release(snapshot: Int) { pinned[snapshot] = nil }
 
   private func snapshot(numbered number: Int?) throws(SQLError) -> ViewSnapshot {
     if let existing = number.map({ pinned[$0] }) ?? latest { return existing }
@@ -40,7 +40,7 @@ private final class ViewSnapshot {
   private let reader: StateReader
   private let selectVersion: OpaquePointer?
 
-  init(path: String) throws(SQLError) {
+  package init(path: String) throws(SQLError) {
     connection = try StateConnection(path: path)
     try connection.execute("PRAGMA cache_size = -256; PRAGMA cell_size_check = ON")
     reader = try StateReader(on: connection, MergeTreeTuning())

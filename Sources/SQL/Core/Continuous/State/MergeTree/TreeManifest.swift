@@ -4,7 +4,7 @@ import NIOCore
 import Wire
 
 /// The sizes that shape merge trees. Tests use tiny ones.
-struct MergeTreeTuning {
+package struct MergeTreeTuning {
   /// A keyspace of this size moves from the table `state` to a merge tree. It is half of the page cache.
   var tableBytesMax = 16 << 20
   /// How much of a keyspace one commit moves.
@@ -23,7 +23,7 @@ struct MergeTreeTuning {
   var filterBytesMax = 64 << 20
 
   /// Gives the filters a quarter of the memory that the current call may use, if that is limited.
-  static var forThisProcess: MergeTreeTuning {
+  package static var forThisProcess: MergeTreeTuning {
     let bytesLeft = Int(sqlite3_hard_heap_limit64(-1) - sqlite3_memory_used())
     return bytesLeft > 0 ? MergeTreeTuning(filterBytesMax: bytesLeft / 4) : MergeTreeTuning()
   }

@@ -6,7 +6,6 @@
 // - `StateFile` holds all state as ordered keys and values, and logs each change for the journal.
 //
 // The methods mirror `ContinuousSession`, which states their contract. See docs/sql-reference.md for the semantics.
-import CSQLite
 import NIOCore
 import Wire
 
@@ -87,7 +86,7 @@ package final class ContinuousEngine {
   }
 
   deinit {
-    if state.connection.isCorrupt { StateFile.remove(at: state.path) }
+    if state.isCorrupt { StateFile.remove(at: state.path) }
   }
 
   /// - Parameter timeLimit: The CPU time. It is checked between the steps of SQLite's virtual machine, so the caller

@@ -1,16 +1,6 @@
 // Chooses how a definition is evaluated: as it stands, in stages, or by running it again.
 import Wire
 
-/// Evaluates the steps of one definition, in its half of a state file.
-protocol StepEvaluator: AnyObject {
-  var plan: ContinuousPlan { get }
-  var bank: StateBank { get }
-  /// See `StateSize.stageRows`.
-  func stageRows() throws(SQLError) -> [Int]
-  func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration) throws(SQLError)
-    -> StepResult
-}
-
 /// Answers from the definition, and collects the questions that it cannot answer.
 final class RecordedFields: FieldPresence {
   private let answers: [ContinuousDefinition.InputField]
@@ -84,7 +74,7 @@ enum EvaluatorChoice {
       planner = planning
       let builder = try StageBuilder(planning, of: statement.definition)
       if let refusal, !planning.needsStages, !joinsDeclaredTable { throw refusal }
-      return try StagedEvaluator(statement, builder, warnings: planning.warnings, in: state)
+      return try StagedEvaluator(statement, builder.plan, warnings: planning.warnings, in: state)
     } catch {
       var error = planner?.needsStages == false && !joinsDeclaredTable ? refusal ?? error : error
       guard error.kind == .invalid, statement.definition.joins.isEmpty,

@@ -1,43 +1,12 @@
 // Turns the blocks of a statement into the definitions of its stages, and decides what each stage stores.
 import Wire
 
-/// What a stage needs besides its definition.
-struct StageOptions {
-  /// Separates the stage's keys in the state file. The last stage has 0, and so the layout of a view without stages.
-  var number: UInt8 = 0
-  /// The number of the stage's first input among the stored inputs of all stages.
-  var firstInput = 0
-  /// The rules for the inputs that the stage stores, by their names.
-  var inputs: [String: InputGate.Rules] = [:]
-  var auxiliaryAliases: Set<String> = []
-  var fieldKinds: [String: ValueKind] = [:]
-  /// See `Block.numberColumn`.
-  var numberColumn: String?
-  /// Whether `*` can have members that the planner has added.
-  var removesHiddenMembers = false
-}
-
-struct StageDefinition {
-  var definition: ContinuousDefinition
-  var options: StageOptions
-  /// The name by which later stages read the result. It is nil for the last stage.
-  var output: String?
-  /// The position among the stages that have this output, if there are several.
-  var arm: Int?
-  /// Whether the output is a table, and not a sequence of records.
-  var hasKeys = true
-}
-
 struct StageBuilder {
   private static let stagesMax = 64
   /// The inputs of all stages share one byte of the keys.
   private static let inputsMax = 250
 
-  /// Each stage follows those that it reads.
-  private(set) var stages: [StageDefinition] = []
-  /// The plain streams whose records the view keeps permanently.
-  private(set) var storedStreams: Set<String> = []
-  private(set) var readsClock = false
+  private(set) var plan = StagePlan()
   private let planner: StagePlanner
   private let view: ContinuousDefinition
   private var built: Set<ObjectIdentifier> = []
@@ -63,7 +32,7 @@ struct StageBuilder {
       try build(relation)
     }
     for threshold in block.items.flatMap(\.thresholds) { try build(threshold.source) }
-    guard stages.count < Self.stagesMax, inputCount + relations.count <= Self.inputsMax else {
+    guard plan.stages.count < Self.stagesMax, inputCount + relations.count <= Self.inputsMax else {
       throw planner.refusal("more than \(Self.stagesMax) subqueries", at: 0)
     }
     var definition = ContinuousDefinition(kind: .view, sql: block.sql)
@@ -80,9 +49,8 @@ struct StageBuilder {
     definition.statementNumber = view.statementNumber
     definition.joins = view.joins.filter { join in relations.contains { $0.name == join.table } }
     definition.declaredTables = relations.map { .init(name: $0.name, columns: $0.declaredColumns) }
-    var stage = StageDefinition(
-      definition: definition, options: .init(), output: output?.name, arm: arm)
-    stage.options.number = output == nil ? 0 : UInt8(stages.count + 1)
+    var stage = StageDefinition(definition: definition, output: output?.name, arm: arm)
+    stage.options.number = output == nil ? 0 : UInt8(plan.stages.count + 1)
     stage.options.firstInput = inputCount
     stage.options.numberColumn = block.numberColumn
     stage.options.auxiliaryAliases = Set(block.items.filter(\.isAuxiliary).map(\.alias))
@@ -92,7 +60,7 @@ struct StageBuilder {
     inputCount += relations.count
     try chooseStorage(of: &stage, block, relations)
     if output == nil { try finishLast(&stage) }
-    stages.append(stage)
+    plan.stages.append(stage)
   }
 
   private mutating func chooseStorage(
@@ -121,10 +89,10 @@ struct StageBuilder {
         rules.uses.append(use(of: item, in: block))
         let conditions = (item.outerConditions ?? block.conditions).map(\.sql)
         if rules.kind == .stream, item.expiringConditions.isDisjoint(with: conditions) {
-          storedStreams.formUnion(streams(behind: relation))
+          plan.storedStreams.formUnion(streams(behind: relation))
         }
       }
-      readsClock = readsClock || rules.readsClock
+      plan.readsClock = plan.readsClock || rules.readsClock
       stage.definition.sql = try adapt(stage.definition.sql, to: rules)
       for index in rules.uses.indices {
         rules.uses[index].filter = try adapt(rules.uses[index].filter, to: rules)
@@ -153,7 +121,7 @@ struct StageBuilder {
     }
     let thresholds = item.thresholds.map { comparison, source in
       var threshold = comparison
-      threshold.stage = stages.first { $0.output == source.name }?.options.number ?? 0
+      threshold.stage = plan.stages.first { $0.output == source.name }?.options.number ?? 0
       return threshold
     }
     let clock = InputGate.clock(of: item.alias)

@@ -150,24 +150,7 @@ final class Relation {
   }
 }
 
-enum StageText {
-  /// Starts the names that `*` does not show. It is a Unicode noncharacter.
-  static let hidden = String(Unicode.Scalar(0xfdd1 as UInt16).unsafelyUnwrapped)
-  /// Starts the name of each stage's result. A stream's name has no space.
-  static let namePrefix = "subquery "
-  /// Starts each alias. The planner quotes all other names.
-  static let aliasPrefix = "_t"
-
-  static func aliases(in sql: String) -> Set<String> {
-    let tokens = SQLToken.all(in: Array(sql.utf8))
-    var aliases: Set<String> = []
-    for (name, next) in zip(tokens, tokens.dropFirst())
-    where name.kind == .word && next.syntax == "." && name.text.hasPrefix(aliasPrefix) {
-      aliases.insert(name.text)
-    }
-    return aliases
-  }
-
+extension StageText {
   static func renaming(_ alias: String, to other: String, in sql: String) -> String {
     var text = SQLText(sql, in: .statement)
     for (index, token) in text.tokens.enumerated() where token.syntax == alias {
