@@ -76,6 +76,20 @@ public struct ServerOptions: ParsableArguments {
     }
   }
 
+  /// Whether --token or MILLRACE_TOKEN provides a token.
+  package var hasToken: Bool { token != nil || EnvironmentVariables["MILLRACE_TOKEN"] != nil }
+
+  /// Returns the default URL if a Millrace server responds there. The request has no credentials and is not retried.
+  package static func runningDefaultServer() -> String? {
+    let client = Client(ServerEndpoint())
+    var request = ClientRequest("GET", "/livez")
+    request.timeout = .seconds(5)
+    let responses = try? client.sendConcurrently([request])
+    if let signal = Interruption.signal { Interruption.end(by: signal) }
+    guard let response = responses?[0], response["request-id"] != nil else { return nil }
+    return client.server.url
+  }
+
   /// Warns about the credentials that were given to a command that sends no request.
   public func warnUnused(because reason: String) {
     Messages.ignored(

@@ -33,7 +33,9 @@ struct TokensCreate: AsyncParsableCommand {
       "default". --data, --store, MILLRACE_DATA and MILLRACE_STORE take precedence over \
       MILLRACE_URL, MILLRACE_PROFILE and the default profile.
 
-      If nothing selects a server or a store, the command uses the data directory ./data. It \
+      If nothing selects a server or a store, the command uses the data directory ./data, unless \
+      no server is running there and one responds at http://localhost:8420. It then creates the \
+      token on that server if you have set --token or MILLRACE_TOKEN, and fails otherwise. It \
       reports on standard error where it created the token.
 
       Exit codes: 0 the token was created and its secret printed on standard output; 1 the token \
@@ -80,11 +82,27 @@ struct TokensCreate: AsyncParsableCommand {
 
   /// Whether to create the token over HTTP. --url and --profile always select HTTP. A server from the environment or
   /// the default profile is used only if no flag or variable selects a data directory or store.
-  private var isOverHTTP: Bool {
+  /// - Throws: if nothing selects a place, and the server at the default URL would not know a token in ./data.
+  private func isOverHTTP() throws(ExitCode) -> Bool {
     if serverOptions.isGiven { return true }
     let storageVariables = ["data", "store"].map { Setting.named($0).environmentName }
-    return data == nil && store == nil && serverOptions.namesServer
-      && storageVariables.allSatisfy { Environment.all[$0] == nil }
+    guard data == nil, store == nil, storageVariables.allSatisfy({ Environment.all[$0] == nil })
+    else { return false }
+    if serverOptions.namesServer { return true }
+    let directory = Configuration().data
+    guard !isRunning(in: directory), let url = ServerOptions.runningDefaultServer() else {
+      return false
+    }
+    if serverOptions.hasToken { return true }
+    // The user may be preparing a second server, and a first token would turn authentication on for the running one.
+    Console.error(
+      """
+      millrace: no token was created, because the server at \(url) does not use the data directory \
+      \(directory). To create a token for that server, pass its directory with --data, or use \
+      --url \(url). To prepare another server, use --data \(directory).
+
+      """)
+    throw ExitCode(EXIT_FAILURE)
   }
 
   func run() async throws {
@@ -102,7 +120,7 @@ struct TokensCreate: AsyncParsableCommand {
     guard ResourceName.isValid(name) else {
       throw ValidationError("Invalid token name. \(ResourceName.rule)")
     }
-    if isOverHTTP {
+    if try isOverHTTP() {
       for (setting, _) in storeAccess.given {
         Messages.warning("--\(setting) is ignored, because the token is created over HTTP")
       }

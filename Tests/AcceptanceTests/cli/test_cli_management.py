@@ -11,6 +11,7 @@ import subprocess
 import pytest
 
 from support.cli import Cli
+from support.offline import loopback_only
 from support.receiver import Receiver
 from support.server import Server
 
@@ -96,6 +97,28 @@ def test_tokens_and_cluster_commands_use_the_default_profile(fresh, tmp_path):
             (["tokens", "rm", "root"], 1)):
         error = cli.run(*arguments, code=code).error
         assert not any(word in error for word in ("If-None-Match", "Authorization", "/v1/", "?force")), error
+
+
+@pytest.mark.tools("ip")
+def test_tokens_create_in_another_directory_prints_no_token_that_the_default_server_rejects(tmp_path):
+    # The default port is certain to be free only in a network of the test's own.
+    with loopback_only():
+        create = ("tokens", "create", "--scope", "admin")
+        home, elsewhere = Cli(tmp_path / "home"), Cli(tmp_path / "elsewhere")
+        for cli in (home, elsewhere):
+            cli.home.mkdir()
+        first = home.run(*create)
+        assert "next starts" in first.error
+        server = Server(home.home)
+        server.port = 8420
+        with server:
+            refused = elsewhere.run(*create, code=1)
+            assert not refused.output and "--data" in refused.error and "--url http://localhost:8420" in refused.error
+            remote = elsewhere.run(*create, variables={"MILLRACE_TOKEN": first.output.strip()})
+            assert not (elsewhere.home / "data").exists()
+            for created in (remote, home.run(*create)):
+                elsewhere.run("tokens", "list", "--token", created.output.strip())
+            assert "next starts" in elsewhere.run(*create, "--data", "./data").error
 
 
 def test_backups_go_through_pipes_and_links_and_come_back_compressed(fresh, tmp_path):
