@@ -52,7 +52,8 @@ info:
     compression when it is overloaded, when no supported coding is acceptable, and by default to clients on loopback.
 
     **Browsers.** Except for SQL statements, the server never accepts form content types
-    (`application/x-www-form-urlencoded` and `multipart/form-data`). It rejects cross-origin requests unless the `Origin` is listed in `--cors-origins`. While
+    (`application/x-www-form-urlencoded` and `multipart/form-data`). It rejects cross-origin requests unless the `Origin`
+    matches an entry of `--cors-origins`, such as `https://app.example.com` or `https://*.example.com`. While
     authentication is off, it also rejects requests whose `Host` is not a loopback name or address.
 
     **Authentication.** Once you [create the first token](#/paths/~1v1~1tokens~1{token}/put), requests must include the

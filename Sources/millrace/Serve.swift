@@ -34,6 +34,9 @@ struct Serve: AsyncParsableCommand {
       logger.warning(
         "\(name) is set but is not a known setting\(meant.map { "; did you mean \($0)?" } ?? "")")
     }
+    for warning in OriginSetting.warnings(about: configuration.corsOrigins) {
+      logger.warning("\(warning)")
+    }
     let server: Server
     do throws(StartFailure) {
       server = try await Server(configuration, logger: logger) { Signals.requestStop() }

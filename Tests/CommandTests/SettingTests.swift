@@ -251,7 +251,10 @@ private func errors(_ make: () throws -> Configuration) -> [SettingError] {
     let found = try configuration(
       environment: ["MILLRACE_CORS_ORIGINS": "https://a.example, http://localhost:3000"])
     #expect(found.corsOrigins == ["https://a.example", "http://localhost:3000"])
-    for text in ["a.example", "https://a.example/", "https://", "ftp://a"] {
+    for text in [
+      "a.example", "https://a.example/", "https://", "ftp://a", "null", "*.example.com",
+      "*://a.example", "capacitor://*.example.com", "capacitor://localhost/",
+    ] {
       #expect(errors { try configuration(flags: [("cors-origins", text)]) }.count == 1)
     }
   }

@@ -9,12 +9,17 @@ import Wire
 ///   changes nothing can opt out of this rule.
 package struct BrowserRules: Sendable {
   private let origins: Set<String>
+  private let patterns: [OriginPattern]
   private let anyOrigin: Bool
+  private let hasCORS: Bool
   private let loopbackHostsOnly: Bool
 
   package init(_ configuration: GatewayConfiguration) {
-    origins = Set(configuration.allowedOrigins.map { $0.lowercased() })
-    anyOrigin = configuration.allowedOrigins.contains("*")
+    let entries = configuration.allowedOrigins
+    origins = Set(entries.filter { !$0.contains("*") }.map { $0.lowercased() })
+    patterns = entries.compactMap { try? OriginPattern($0) }
+    anyOrigin = entries.contains("*")
+    hasCORS = !entries.isEmpty
     loopbackHostsOnly = configuration.loopbackHostsOnly
   }
 
@@ -81,7 +86,7 @@ package struct BrowserRules: Sendable {
 
   /// Returns `headers` plus the CORS headers that let an allowed origin read the response.
   func withCORS(_ headers: Headers, for head: RequestHead) -> Headers {
-    if origins.isEmpty { return headers }
+    guard hasCORS else { return headers }
     var headers = headers
     headers.fields.append(("vary", "Origin"))
     guard let origin = head.sharedHeaders["origin"], isAllowed(origin) else { return headers }
@@ -94,7 +99,7 @@ package struct BrowserRules: Sendable {
       ))
     // Credentials support pages behind a proxy that authenticates by cookie. They are never allowed for the wildcard
     // origin (Fetch §3.2.5).
-    if origins.contains(origin.lowercased()) {
+    if isListed(origin) {
       headers.fields.append(("access-control-allow-credentials", "true"))
     }
     return headers
@@ -107,8 +112,7 @@ package struct BrowserRules: Sendable {
 
   /// Adds the headers for a response whose content type a client chose. Only allowed origins may embed it.
   func isolate(_ headers: inout Headers, for head: RequestHead) {
-    let isShared =
-      anyOrigin || !origins.isEmpty && head.sharedHeaders["origin"].map(isAllowed) == true
+    let isShared = anyOrigin || hasCORS && head.sharedHeaders["origin"].map(isAllowed) == true
     headers.fields.reserveCapacity(headers.fields.count + Self.sandbox.count + 1)
     headers.fields.append(contentsOf: Self.sandbox)
     headers.fields.append(
@@ -155,8 +159,12 @@ package struct BrowserRules: Sendable {
       ? KnownHeaders.list : KnownHeaders.list + ", " + names.joined(separator: ", ")
   }
 
-  private func isAllowed(_ origin: String) -> Bool {
-    anyOrigin || origins.contains(origin.lowercased())
+  private func isAllowed(_ origin: String) -> Bool { anyOrigin || isListed(origin) }
+
+  /// Whether an entry other than `*` allows the origin.
+  private func isListed(_ origin: String) -> Bool {
+    let origin = origin.lowercased()
+    return origins.contains(origin) || patterns.contains { $0.matches(origin) }
   }
 
   private func isSameOrigin(_ origin: String, _ head: RequestHead) -> Bool {

@@ -30,7 +30,8 @@ public struct GatewayConfiguration: Sendable, Equatable {
   /// The version of the server.
   public var version: String?
   public var limits = RequestLimits()
-  /// The origins allowed by CORS, such as `https://app.example`, or `*` for all. An empty list disables CORS.
+  /// The origins allowed by CORS, such as `https://app.example`, `https://*.example.com`, or `*` for all. An
+  /// unsupported pattern allows nothing, and an empty list disables CORS.
   public var allowedOrigins: [String] = []
   /// Requires authentication even before a token exists. Set when other machines can reach the server.
   public var alwaysRequiresAuthentication = false

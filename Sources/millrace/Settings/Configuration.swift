@@ -161,21 +161,12 @@ struct Configuration: Sendable, Equatable {
   @Declared(
     .list(
       "cors-origins", "ORIGIN,…",
-      "Origins allowed to make cross-origin (CORS) requests. Use * to allow all origins.",
+      """
+      Origins allowed to make cross-origin (CORS) requests. Use https://*.example.com to allow all \
+      subdomains of a domain, or * to allow all origins.
+      """,
       \.corsOrigins
-    ) { origin throws(Setting.Rejection) in
-      let isOrigin =
-        origin == "*"
-        || ["http://", "https://"].contains {
-          origin.hasPrefix($0) && origin.count > $0.count
-            && !origin.dropFirst($0.count).contains("/")
-        }
-      if !isOrigin {
-        throw Setting.Rejection(
-          reason: "\"\(origin)\" is not a valid origin",
-          hint: "Use a scheme and host without a path, such as https://app.example.org.")
-      }
-    })
+    ) { entry throws(Setting.Rejection) in try OriginSetting.check(entry) })
   var corsOrigins: [String] = []
   @Declared(
     .list(

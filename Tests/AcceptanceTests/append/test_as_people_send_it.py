@@ -275,3 +275,34 @@ def test_named_pages_may_send_what_they_like(fresh):
     anybody = fresh("--cors-origins", "*").start()
     headers = anybody.request("GET", "/v1/streams", headers={"Origin": page}).headers
     assert headers["access-control-allow-origin"] == page and "access-control-allow-credentials" not in headers
+
+
+def test_origin_patterns_match_only_subdomains_and_unsafe_ones_are_ignored_with_a_warning(fresh):
+    ignored = ["https://*.com", "https://a*b.example.net", "https://*.co.uk", "https://*", "https://*.*.example.net",
+               "http://*.0.0.1", "https://*.example.net:*", "https://*example.net", "https://*.example.net."]
+    used = ["https://*.Example.com", "http://*.localhost:3000", "https://*.example.org:443", "capacitor://localhost"]
+    server = fresh("--cors-origins", ",".join(ignored + used)).start()
+    warnings = [line for line in server.log_text().splitlines() if "cors-origins" in line]
+    assert len(warnings) == len(ignored)
+    assert all(f"{entry} is ignored" in line for entry, line in zip(ignored, warnings, strict=True))
+    server.create("s")
+
+    def responses(origin):
+        preflight = {"Origin": origin, "Access-Control-Request-Method": "POST"}
+        return [server.request("OPTIONS", "/v1/streams/s/records", headers=preflight),
+                server.request("POST", "/v1/streams/s/records", {"n": 1}, {"Origin": origin}),
+                server.get("/v1/streams/s/records?format=ndjson", headers={"Origin": origin})]
+
+    for origin in ("https://shop.example.com", "https://pr-1.eu.example.com", "http://a.localhost:3000",
+                   "https://a.example.org", "capacitor://localhost"):
+        for response in responses(origin):
+            assert response.status in (200, 204) and response.headers["access-control-allow-origin"] == origin
+            assert response.headers["access-control-allow-credentials"] == "true"
+    for origin in ("https://example.com", "https://.example.com", "https://evilexample.com", "null",
+                   "https://example.com.evil.net", "https://a.example.com.evil.net", "http://a.example.com",
+                   "https://a.example.com:8443", "https://evil.net/.example.com", "https://a@b.example.com",
+                   "https://a..example.com", "https://*.example.com", "http://a.localhost", "http://a.localhost:30000",
+                   "ionic://localhost", "capacitor://localhost.evil.net", "https://a.com", "https://a.co.uk",
+                   "https://ab.example.net", *ignored):
+        for response in responses(origin):
+            assert response.status == 403 and "access-control-allow-origin" not in response.headers, origin
