@@ -1966,7 +1966,8 @@ paths:
         sort rows, use the view as a table in [SQL](#/paths/~1v1~1sql/post). The name can also be that of a stream that
         is a table.
 
-        With `format=ndjson` or `format=csv`, the response has the values of all rows as of one moment.
+        With `format=ndjson` or `format=csv`, the response has the values of all rows as of one moment. Add
+        `include_key=true` to get their keys too.
 
         A view that is not running returns its last committed rows. The response then has `Millrace-View-State`, and a
         SQL statement over the view has a warning.
@@ -2003,6 +2004,12 @@ paths:
         - $ref: "#/components/parameters/ticket"
         - $ref: "#/components/parameters/exportFormat"
         - $ref: "#/components/parameters/escapeFormulas"
+        - name: include_key
+          in: query
+          description: |
+            With `format`, set to `true` to add each row's key as the first column, `_key`. A field that has this name
+            becomes `_key:1`. Pages and live reads always have the keys, and reject `false`.
+          schema: { type: boolean }
       responses:
         "200":
           description: A page of rows, or a live response.

@@ -8,6 +8,7 @@ import { follow } from "../core/live.js";
 import { rememberQuery } from "../core/router.js";
 import { badge, emptyState, notice, section } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
+import { downloadButtons } from "../ui/csv-download.js";
 import { cut } from "../ui/json-view.js";
 import { pageRequest } from "../ui/resource.js";
 import { warningsNotice } from "../ui/sql.js";
@@ -214,6 +215,11 @@ export function rowsPanel({ name, state_rows: size }, signal, onStatus, { isTabl
       onEvent,
       onState: state => replace(status, state === "live" ? badge("Live", "good") : badge("Reconnecting", "warn")),
     }).catch(error => live.signal.aborted || stop(errorState(error)));
-  const heading = { title: "Rows", actions: [status, curlButton(request)] };
+  const csvExport = {
+    request: { path, query: { format: "csv", include_key: true } },
+    fileName: `${name}.csv`,
+    command: "millrace views rows --csv --include-key",
+  };
+  const heading = { title: "Rows", actions: [status, ...downloadButtons(csvExport, signal), curlButton(request)] };
   return { node: section(heading, staleness, !isTable && upstreamNotice(path, signal), content), showState };
 }

@@ -1,9 +1,8 @@
 // Shows the result of a statement as a chart and a table, and downloads it as CSV.
-import { open } from "../core/api.js";
-import { childController } from "../core/connection.js";
-import { h, replace, update } from "../core/dom.js";
+import { h, update } from "../core/dom.js";
 import { bytes, count, duration, plural } from "../core/format.js";
-import { button, download, emptyState, facts, notice, section, toast } from "../ui/basics.js";
+import { button, emptyState, facts, notice, section } from "../ui/basics.js";
+import { downloadButtons } from "../ui/csv-download.js";
 import { cut, jsonView, textView } from "../ui/json-view.js";
 import { warningsNotice } from "../ui/sql.js";
 import { table } from "../ui/table.js";
@@ -16,8 +15,9 @@ import { isNull, isNumeric, statementRequest } from "./statement.js";
 const PAGE_ROWS = 100;
 /** A longer value is shortened in the table, and shown in full when its row is expanded. */
 const CELL_LENGTH_MAX = 80;
-/** The browser holds a download until it is complete. */
-const CSV_BYTES_MAX = 256 * 1024 * 1024;
+
+/** @param {string} sql */
+const csvExport = sql => ({ request: statementRequest(sql, "csv"), fileName: "result.csv", command: "millrace sql --csv" });
 
 /** @param {Row[number]} cell */
 function isLong(cell) {
@@ -112,52 +112,6 @@ export function resultTable({ columns, rows }) {
   return node;
 }
 
-/**
- * Runs the statement again, so that the file has every row and the server's protection against spreadsheet formulas.
- * Saves nothing unless the result is complete.
- * @param {string} sql
- * @param {AbortSignal} signal
- */
-async function downloadCSV(sql, signal) {
-  const reader = (await open(statementRequest(sql, "csv"), signal)).body?.getReader();
-  const parts = [];
-  for (let size = 0; reader; ) {
-    const { value } = await reader.read().catch(error => {
-      throw signal.aborted
-        ? error
-        : new Error("The statement failed before its result was complete, so no file was saved.");
-    });
-    if (!value) break;
-    parts.push(value);
-    size += value.length;
-    if (size > CSV_BYTES_MAX)
-      throw new Error(
-        `The result is larger than ${bytes(CSV_BYTES_MAX)}, so no file was saved. Use millrace sql --csv.`,
-      );
-  }
-  download(parts, "result.csv");
-}
-
-/** @param {string} sql @param {AbortSignal} signal */
-function downloadButtons(sql, signal) {
-  const cancelPlace = h("div", { class: "row" });
-  const start = async () => {
-    const attempt = childController(signal);
-    replace(
-      cancelPlace,
-      button("Cancel download", () => attempt.abort(), { small: true, kind: "quiet" }),
-    );
-    try {
-      await downloadCSV(sql, attempt.signal);
-      toast("Downloaded the whole result as result.csv.");
-    } finally {
-      attempt.abort();
-      replace(cancelPlace);
-    }
-  };
-  return [cancelPlace, button("Download CSV", start, { small: true, icon: "download" })];
-}
-
 /** @param {Statement} statement */
 export function summaryOf({ state, rows, elapsed, scanned }) {
   if (state === "truncated") return `First ${plural(rows.length, "row")}`;
@@ -171,7 +125,7 @@ export function summaryOf({ state, rows, elapsed, scanned }) {
 export function resultView(statement, signal) {
   const { state, rows, sql, warnings } = statement;
   return section(
-    { title: "Result", actions: rows.length > 0 && downloadButtons(sql, signal) },
+    { title: "Result", actions: rows.length > 0 && downloadButtons(csvExport(sql), signal) },
     warningsNotice(warnings),
     state === "truncated" &&
       notice(

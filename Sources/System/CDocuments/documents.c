@@ -380,6 +380,9 @@ static const millrace_console_file files[] = {
   {"ui/copy.js", (const unsigned char[]){
 #embed "../../Console/ui/copy.js" suffix(,)
   0}},
+  {"ui/csv-download.js", (const unsigned char[]){
+#embed "../../Console/ui/csv-download.js" suffix(,)
+  0}},
   {"ui/dialog.js", (const unsigned char[]){
 #embed "../../Console/ui/dialog.js" suffix(,)
   0}},

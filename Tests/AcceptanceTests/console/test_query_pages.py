@@ -32,6 +32,11 @@ def test_a_view_is_previewed_created_followed_and_deleted(console, server):
     expect(rows).to_have_text([f"<b>ada<b>ada{2**60}", "eveeve7", "bobbob6"])
     console.check_accessibility()
     console.screenshot("view")
+    with page.expect_download() as download:
+        console.click("Download CSV")
+    assert download.value.suggested_filename == "page-spend.csv"
+    assert download.value.path().read_text().split() == [
+        "_key,user,spent", f"<b>ada,<b>ada,{2**60}", "bob,bob,6", "eve,eve,7"]
 
     console.click("Pause")
     console.click("Pause")

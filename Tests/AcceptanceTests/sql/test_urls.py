@@ -146,6 +146,26 @@ def test_the_rows_of_a_view_load_in_one_response(server, orders):
     assert server.request("DELETE", f"/v1/views/{orders}.ids").status == 204
 
 
+def test_an_export_of_a_view_includes_the_keys_on_request(server, stream, tmp_path):
+    query_api.append(server, stream, [{"item": "=1+1", "count": 2}, {"item": "tea, green", "count": 7}])
+    view = f"{stream}.sold"
+    sql = f'SELECT sum(count) AS sold, count(*) AS _key FROM "{stream}" GROUP BY item'
+    query_api.create(server, "views", view, sql)
+    rows = f"/v1/views/{view}/rows?fresh=true"
+    assert table(server.get(f"{rows}&format=csv")) == [["sold", "_key"], ["2", "1"], ["7", "1"]]
+    keyed = server.get(f"{rows}&format=csv&include_key=true")
+    assert table(keyed) == [["_key", "sold", "_key:1"], ["'=1+1", "2", "1"], ["tea, green", "7", "1"]]
+    assert table(server.get(f"{rows}&format=csv&include_key=true&escape_formulas=false"))[1][0] == "=1+1"
+    lines = server.get(f"{rows}&format=ndjson&include_key=true").body.decode()
+    assert lines == '{"_key":"=1+1","sold":2,"_key:1":1}\n{"_key":"tea, green","sold":7,"_key:1":1}\n'
+    cli = Cli(tmp_path, server)
+    printed = cli.run("views", "rows", view, "--csv", "--include-key").output
+    assert list(csv.reader(printed.splitlines())) == table(keyed)
+    assert cli.run("views", "rows", view, "--json", "--include-key").output == lines
+    assert server.get(f"{rows}&include_key=false").json["parameter"] == "include_key"
+    assert server.request("DELETE", f"/v1/views/{view}").status == 204
+
+
 def test_head_has_no_length_and_a_range_is_ignored(server, stream):
     server.append(stream, {"n": 1})
     for target in (path(sql=ENDLESS, format="csv"), f"/v1/streams/{stream}/records?format=ndjson&limit=1"):

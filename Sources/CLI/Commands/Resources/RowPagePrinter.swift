@@ -14,6 +14,31 @@ struct RowPagePrinter {
     printer = RowPrinter(format, csv: csv)
   }
 
+  /// Returns the value of an item of a page with the key as its first member, `_key`. As in SQL results, a field of
+  /// that name is renamed to `_key:1`.
+  static func keyedRow(_ item: JSONSlice) -> JSONSlice? {
+    guard let key = item["key"], let value = item["value"] else { return nil }
+    var bytes: [UInt8] = Array("{\"_key\":".utf8) + Array(key.bytes)
+    let add = { (name: String, cell: JSONSlice) -> Bool in
+      var unique = name
+      var number = 0
+      while name == "_key", value[unique] != nil {
+        number += 1
+        unique = "_key:\(number)"
+      }
+      bytes.append(contentsOf: ",\(JSONValue.string(unique).text()):".utf8)
+      bytes.append(contentsOf: cell.bytes)
+      return true
+    }
+    if value.bytes.first == UInt8(ascii: "{") {
+      value.forEachMember(add)
+    } else {
+      _ = add("_value", value)
+    }
+    bytes.append(UInt8(ascii: "}"))
+    return JSONSlice(bytes)
+  }
+
   /// - Throws: if a row has a field that the CSV header, which is already printed, lacks.
   mutating func add(_ values: [JSONSlice]) throws(CommandError) {
     guard !values.isEmpty else { return }

@@ -149,6 +149,8 @@ struct ViewsRows: ClientCommand {
 
   @Argument(help: "Name of the view or table.") var name: String
   @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
+  @Flag(help: "Print the key of each row in the first column, which is named _key.")
+  var includeKey = false
   @OptionGroup var csv: CSVOptions
   @OptionGroup var reading: RowReading
 
@@ -172,7 +174,7 @@ struct ViewsRows: ClientCommand {
       guard let items = page["items"]?.elements else {
         throw CommandError("the response from \(client.server.url) is not from a Millrace server")
       }
-      try printer.add(items.compactMap { $0["value"] })
+      try printer.add(items.compactMap { includeKey ? RowPagePrinter.keyedRow($0) : $0["value"] })
       let token = page["next_page_token"]?.text ?? ""
       query = token.isEmpty ? [] : [("page_token", token)]
     } while !query.isEmpty

@@ -139,12 +139,13 @@ struct StatementRequest {
   }
 
   /// Creates a request for all rows of `table`, which must be a valid resource name.
-  init(exporting table: String, as export: ExportFormat, fresh: Bool) {
+  /// - Parameter includesKey: Whether the first column is `_key`.
+  init(exporting table: String, as export: ExportFormat, fresh: Bool, includesKey: Bool = false) {
     format = export == .ndjson ? .ndjson : .csv
     live = nil
     self.fresh = fresh
     statement = Self.statement(
-      "SELECT * FROM \"\(table)\"", nil, format,
+      "SELECT \(includesKey ? "_key, *" : "*") FROM \"\(table)\"", nil, format,
       escapesFormulas: export != .csv(escapesFormulas: false))
   }
 

@@ -15,8 +15,9 @@ enum TableExport {
     case .records(let scans):
       let parsed = StatementRequest(exporting: tableName, as: format, fresh: false)
       StatementExecution(request, parsed, export: scans).start(on: runner)
-    case .view(let name, let fresh):
-      let parsed = StatementRequest(exporting: name, as: format, fresh: fresh)
+    case .view(let name, let fresh, let includesKey):
+      let parsed = StatementRequest(
+        exporting: name, as: format, fresh: fresh, includesKey: includesKey)
       StatementExecution(request, parsed).start(on: runner)
     }
   }

@@ -31,7 +31,7 @@ package enum ExportFormat: Equatable, Sendable {
 /// The records or rows that an export returns as a table.
 package enum ExportSource {
   case records(ExportScans)
-  case view(name: String, fresh: Bool)
+  case view(name: String, fresh: Bool, includesKey: Bool)
 }
 
 /// Responds with a table. A SQL worker finds its columns and encodes it, which the module `Gateway` arranges.

@@ -12,7 +12,7 @@ package enum RowHandlers {
   package static func list(exporter: @escaping Exporter) -> Route.Handler {
     { request throws(Problem) in
       let query = try request.query(
-        ["page_size", "page_token"] + parameters + ExportFormat.parameters)
+        ["page_size", "page_token"] + parameters + ExportFormat.parameters + ["include_key"])
       guard let format = try ExportFormat(query) else { return try list(request, query) }
       try request.rejectCrossSite()
       for name in ["page_size", "page_token", "cursor", "event", "lastEventId"]
@@ -21,12 +21,16 @@ package enum RowHandlers {
           name, "This parameter does not apply with `format`, which returns all rows.")
       }
       let (name, fresh) = (try ViewReader(request).stream.name, try query.flag("fresh") ?? false)
+      let includesKey = try query.flag("include_key") ?? false
       if request.isHead { return format.respondToProbe(request) }
-      try exporter(request, .view(name: name, fresh: fresh), format)
+      try exporter(request, .view(name: name, fresh: fresh, includesKey: includesKey), format)
     }
   }
 
   private static func list(_ request: Request, _ query: Query) throws(Problem) {
+    guard try query.flag("include_key") != false else {
+      throw Query.invalid("include_key", "Only a response with `format` can omit the keys.")
+    }
     if try followIfLive(request, query, keys: nil) { return }
     let (page, reader) = (try Page(query), try ViewReader(request))
     let selection = RowsRequest.Selection.page(
