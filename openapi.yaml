@@ -4623,6 +4623,25 @@ paths:
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /millrace.js:
+    get:
+      operationId: getJavaScriptClient
+      security: []
+      tags: [operation]
+      summary: Get the TypeScript client
+      description: |
+        Returns the client library of this release as one ES module, so that a page needs no build step. A page of another
+        origin can import it if `--cors-origins` allows that origin.
+      responses:
+        "200":
+          description: The module, compressed with gzip if `Accept-Encoding` allows it.
+          content:
+            text/javascript:
+              schema: { type: string }
+        "304": { $ref: "#/components/responses/FileUnchanged" }
+        "400": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /:
     get:
       operationId: home

@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
 """Rewrites the table that embeds Sources/Console in the binary. Run it after you add, rename or remove a file there."""
 
+import os
 import pathlib
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 CONSOLE = ROOT / "Sources/Console"
+CLIENT = ROOT / "clients/typescript/millrace.js"
 TABLE = ROOT / "Sources/System/CDocuments/documents.c"
 SERVED_SUFFIXES = (".html", ".css", ".js", ".svg")
 CODEMIRROR = pathlib.Path("/usr/share/javascript/codemirror")
@@ -38,16 +40,17 @@ const millrace_console_file *const millrace_console_files = files;
 
 
 def served_files() -> dict[str, pathlib.Path]:
-    """The source of each file that the server serves, by its path below /console/assets."""
+    """The source of each file that the server serves, by its path below /console/assets if it is in a folder."""
     files = {str(path.relative_to(CONSOLE)): path for path in CONSOLE.rglob("*") if path.suffix in SERVED_SUFFIXES}
     files |= {f"codemirror/{pathlib.Path(name).name}": CODEMIRROR / name for name in CODEMIRROR_FILES}
+    files[CLIENT.name] = CLIENT
     return dict(sorted(files.items()))
 
 
 def table() -> str:
     entries = []
     for name, path in served_files().items():
-        source = f"../../Console/{name}" if CONSOLE in path.parents else path
+        source = path if CODEMIRROR in path.parents else os.path.relpath(path, TABLE.parent)
         entries.append(f'  {{"{name}", (const unsigned char[]){{\n#embed "{source}" suffix(,)\n  0}}}},\n')
     return HEAD + "".join(entries) + TAIL
 

@@ -40,7 +40,7 @@ TOUCHED = {
     "connectors/": ["connectors/tests/test_*.py", f"{ACCEPTANCE}/*/test_connector*.py"],
     "rebar.config": [f"{ACCEPTANCE}/*/test_erlang_client.py"],
     "clients/python/": ["clients/python/tests/test_*.py"],
-    "clients/typescript/": [f"{ACCEPTANCE}/*/test_typescript_*.py"],
+    "clients/typescript/": [f"{ACCEPTANCE}/*/test_typescript_*.py", f"{ACCEPTANCE}/console/test_files.py"],
     "clients/": ["clients/python/tests/test_*.py", *(
         f"{ACCEPTANCE}/*/test_{name}_client.py" for name in ("erlang", "typescript"))],
     "openapi.yaml": [f"{ACCEPTANCE}/*/test_{name}.py" for name in ("openapi", "contract", "generated_clients")],

@@ -437,6 +437,8 @@ enum Routes {
       "GET", "/v1/backup", "takeBackup", BackupHandler.take, [.isBulk, .isAudited], needs: .admin),
     Route("GET", "/openapi.yaml", "openapi", OperationHandlers.openapi, needs: nil),
     Route("GET", "/docs", "docs", ConsolePage.docs, needs: nil),
+    Route(
+      "GET", "/millrace.js", "getJavaScriptClient", ConsolePage.client, .isStaticFile, needs: nil),
     Route("GET", "/", "home", ConsolePage.home, needs: nil),
     Route("GET", "/console", "console", ConsolePage.home, needs: nil),
     Route("GET", "/console/tail.html", "tailPage", ConsolePage.home, needs: nil),

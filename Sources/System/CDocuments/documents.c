@@ -125,6 +125,9 @@ static const millrace_console_file files[] = {
   {"index.html", (const unsigned char[]){
 #embed "../../Console/index.html" suffix(,)
   0}},
+  {"millrace.js", (const unsigned char[]){
+#embed "../../../clients/typescript/millrace.js" suffix(,)
+  0}},
   {"pages/audit.js", (const unsigned char[]){
 #embed "../../Console/pages/audit.js" suffix(,)
   0}},

@@ -153,8 +153,8 @@ def test_only_the_expected_routes_accept_a_foreign_origin_or_a_form(server):
 
         return {path for (method, path), _, _ in operations() if not is_rejected(method, path)}
 
+    public = {"/console/assets/{folder}/{file}", "/millrace.js", "/hooks/{inbox}"}
     origin = {"Origin": "https://other.example"}
-    assert exempt(origin, 403, b'"code":"foreign_origin"') == {"/console/assets/{folder}/{file}", "/hooks/{inbox}"}
+    assert exempt(origin, 403, b'"code":"foreign_origin"') == public
     form = {"Content-Type": "application/x-www-form-urlencoded"}
-    assert exempt(form, 415, b'"code":"unsupported_media_type"') == {
-        "/console/assets/{folder}/{file}", "/v1/sql", "/hooks/{inbox}"}
+    assert exempt(form, 415, b'"code":"unsupported_media_type"') == public | {"/v1/sql"}

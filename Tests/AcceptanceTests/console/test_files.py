@@ -14,7 +14,7 @@ sys.path.append(str(ROOT / "scripts"))
 import embed_console  # noqa: E402
 
 TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
-DOCUMENTS = {"index.html": "/console", "docs.html": "/docs"}
+DOCUMENTS = {"index.html": "/console", "docs.html": "/docs", "millrace.js": "/millrace.js"}
 
 
 def with_imports(names):

@@ -21,7 +21,7 @@ DEBIAN_MODULES = pathlib.Path("/usr/share/nodejs")
 GUIDE = TYPESCRIPT.read_text(encoding="utf-8")
 
 
-def compile_example(directory):
+def compile_example(directory, server):
     """Type-checks the guide's TypeScript examples against the installed package, and returns them as one module."""
     (directory / "node_modules/@types").mkdir()
     (directory / "node_modules/@types/react").symlink_to(DEBIAN_MODULES / "@types/react")
@@ -33,7 +33,7 @@ def compile_example(directory):
          "--allowSyntheticDefaultImports", "--skipLibCheck", "example.tsx"], cwd=directory, check=True)
     # Debian's React is not an ES module, so the page loads it as a global variable.
     module = re.sub(r'import React, (.*) from "react"', r"const \1 = React", (directory / "example.js").read_text())
-    return module.replace('from "millrace"', 'from "/millrace.js"')
+    return module.replace('from "millrace"', f'from "http://localhost:{server.port}/millrace.js"')
 
 
 def test_the_examples_work_in_node_and_in_a_browser(page, tmp_path):
@@ -53,7 +53,7 @@ def test_the_examples_work_in_node_and_in_a_browser(page, tmp_path):
 
         page.add_script(path=DEBIAN_MODULES / "react/umd/react.development.js")
         page.add_script(path=DEBIAN_MODULES / "react-dom/umd/react-dom.development.js")
-        page.add_script(type="module", content=compile_example(pathlib.Path(directory)) + """
+        page.add_script(type="module", content=compile_example(pathlib.Path(directory), server) + """
           const root = ReactDOM.createRoot(document.body.appendChild(document.createElement("div")));
           root.render(React.createElement(React.StrictMode, null, React.createElement(Scores)));
           window.receive = receive;""")

@@ -481,6 +481,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "getLastRecord": (2, PLAIN), "getSQLResult": (2, statement_in_url),
     "listNodeShards": (1, LIST), "getAttemptRequest": (2, lambda client: Ask(names=client.attempt)),
     "consolePage": (1, PLAIN), "consoleDetailPage": (1, PLAIN), "consoleAsset": (1, PLAIN),
+    "getJavaScriptClient": (1, PLAIN),
     # With the first token every request would need one: these find none, and make none.
     "ensureInbox": (3, lambda client: Ask({"stream": "kept", "scheme": "url", "secret": "s" * 24})),
     "receiveWebhook": (3, lambda client: Ask({"n": 1}, query="?secret=" + client.any("s", "s", "x") * 24)),

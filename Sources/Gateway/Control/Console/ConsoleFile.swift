@@ -10,7 +10,8 @@ struct ConsoleFile: Sendable {
   /// A hash of the content. The ETag is weak, because it stands for both encodings.
   let opaqueTag: String
 
-  /// All files by their path below `Sources/Console`. They are compressed once, at the first request for any of them.
+  /// All files by their path below `Sources/Console`, and the TypeScript client as `millrace.js`. They are compressed
+  /// once, at the first request for any of them.
   static let all: [String: ConsoleFile] = {
     var files: [String: ConsoleFile] = [:]
     var entry: UnsafePointer<millrace_console_file> = millrace_console_files

@@ -1,4 +1,4 @@
-// Serves the web console and the API reference with a strict Content Security Policy.
+// Serves the web console, the API reference and the TypeScript client with a strict Content Security Policy.
 import NIOCore
 import Wire
 
@@ -33,6 +33,11 @@ enum ConsolePage {
   /// `GET /docs`: the API reference, which renders `openapi.yaml`.
   static func docs(_ request: Request) throws(Problem) {
     try respond(request, with: "docs.html")
+  }
+
+  /// `GET /millrace.js`: the TypeScript client, which pages of the allowed origins can import.
+  static func client(_ request: Request) throws(Problem) {
+    try respond(request, with: "millrace.js")
   }
 
   private static func respond(_ request: Request, with path: String) throws(Problem) {
