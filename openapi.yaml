@@ -312,7 +312,7 @@ paths:
                   description: Delete the records before this time (`@TIME`). Use `tail` to delete all records.
                   anyOf:
                     - { $ref: "#/components/schemas/AtTime" }
-                    - { const: tail }
+                    - { enum: [tail] }
             example: { before: "@2026-01-01T00:00:00Z" }
       responses:
         "200":
@@ -616,7 +616,7 @@ paths:
                   anyOf:
                     - { $ref: "#/components/schemas/Offset" }
                     - { $ref: "#/components/schemas/AtTime" }
-                    - { const: tail }
+                    - { enum: [tail] }
             example: { before: "500" }
       responses:
         "200":
@@ -1194,8 +1194,9 @@ paths:
           schema: { type: integer, minimum: 1, maximum: 315360000 }
         - name: Stream-Expires-At
           in: header
-          description: The time at which the stream is deleted. It excludes `Stream-TTL`.
-          schema: { $ref: "#/components/schemas/Time" }
+          description: The RFC 3339 time at which the stream is deleted. It excludes `Stream-TTL`.
+          # With `format: date-time` in a header, openapi-python-client would omit the whole operation.
+          schema: { type: string, examples: ["2100-01-01T00:00:00Z"] }
         - name: Stream-Closed
           in: header
           description: With `true`, the body is the last data, and the stream is closed. Other values are ignored.
@@ -1328,6 +1329,9 @@ paths:
           content:
             "*/*":
               schema: {}
+            # openapi-python-client ignores `*/*`, and would parse the data as an error.
+            application/octet-stream:
+              schema: { type: string, format: binary }
         "204":
           description: A long poll received no data, or `Last-Event-ID` is that of the last event of a closed stream.
           headers:
@@ -2876,7 +2880,7 @@ paths:
               properties:
                 from: { $ref: "#/components/schemas/SeekPlace" }
                 to: { $ref: "#/components/schemas/SeekPlace" }
-                only: { enum: [all, failed], default: all }
+                only: { enum: [all, failed], x-default: all }
             example: { from: "@2026-01-01T00:00:00Z", to: "@2026-01-02T00:00:00Z", only: failed }
       responses: *replay
 
@@ -4590,7 +4594,10 @@ paths:
               schema: { type: string }
           content:
             application/x-tar:
-              schema: { type: string, contentMediaType: application/x-tar }
+              schema: { type: string, format: binary, contentMediaType: application/x-tar }
+            # openapi-python-client ignores the type above, and would parse the archive as an error.
+            application/octet-stream:
+              schema: { type: string, format: binary }
         "400": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -4607,6 +4614,9 @@ paths:
           content:
             application/yaml:
               schema: { type: object }
+            # openapi-python-client ignores the type above, and would parse the document as an error.
+            text/plain:
+              schema: { type: string }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -5063,7 +5073,8 @@ components:
       name: event
       in: query
       description: For server-sent events, the name of the events that contain records.
-      schema: { enum: [record, message], default: record }
+      # openapi-python-client would send a `default`, and a page of rows rejects this parameter.
+      schema: { enum: [record, message], x-default: record }
     batch:
       name: batch
       in: query
@@ -5261,6 +5272,8 @@ components:
         application/problem+json:
           schema: { $ref: "#/components/schemas/Problem" }
 
+  # Request bodies have `x-default` instead of `default`. Generated Python clients send each `default`, so an update
+  # would reset the settings that it does not name.
   schemas:
     Name:
       type: string
@@ -5506,7 +5519,7 @@ components:
           type: integer
           minimum: 1
           maximum: 1024
-          default: 1
+          x-default: 1
         retention: { $ref: "#/components/schemas/Retention" }
         limits: { $ref: "#/components/schemas/StreamLimits" }
         labels: &labels
@@ -5612,7 +5625,7 @@ components:
       anyOf:
         - { enum: [earliest, tail] }
         - { $ref: "#/components/schemas/AtTime" }
-      default: earliest
+      x-default: earliest
     QueryJoins:
       description: |
         How each table other than the source is joined, by its name in the statement. An entry has either `latest`, or
@@ -6466,7 +6479,9 @@ components:
       maxLength: 94
     HiddenSecret:
       description: A placeholder for the existing secret.
-      const: "****"
+      # With `const`, openapi-python-client would fail to parse the other alternative, a real secret.
+      type: string
+      pattern: "^[*]{4}$"
     SubscriptionSettings:
       type: object
       additionalProperties: false
@@ -6482,7 +6497,7 @@ components:
           anyOf: &start
             - { enum: [earliest, tail, rows] }
             - { $ref: "#/components/schemas/AtTime" }
-          default: earliest
+          x-default: earliest
         ordering: &sub_ordering
           description: |
             The ordering guarantee.
@@ -6492,20 +6507,20 @@ components:
             - `shard`: A record is delivered only after all earlier records in the same shard are settled.
             - `none`: Records are delivered without waiting for earlier ones.
           enum: [key, shard, none]
-          default: key
+          x-default: key
         ack_deadline: &sub_ack_deadline
           description: |
             How long a consumer has to settle a message before it is redelivered (the visibility timeout), from 100ms to
             12h. Webhooks do not use `ack_deadline`, `max_deliveries` or `backoff`. They use `delivery.timeout` and
             `delivery.retry` instead.
           allOf: [ { $ref: "#/components/schemas/Duration" } ]
-          default: 30s
+          x-default: 30s
         max_in_flight: &sub_max_in_flight
           description: The maximum number of delivered but unsettled records across all consumers.
           type: integer
           minimum: 1
           maximum: 1000000
-          default: 1000
+          x-default: 1000
         max_deliveries: &sub_max_deliveries
           description: |
             The number of failed deliveries after which a record is dead-lettered. If a consumer holds several records
@@ -6515,7 +6530,7 @@ components:
           type: integer
           minimum: 1
           maximum: 1000
-          default: 16
+          x-default: 16
         backoff: &sub_backoff
           description: |
             The redelivery delays after the first failure, the second failure, and so on. The last delay also applies to
@@ -6523,7 +6538,7 @@ components:
           type: array
           maxItems: 32
           items: { $ref: "#/components/schemas/DurationOrZero" }
-          default: [1s, 5s, 30s]
+          x-default: [1s, 5s, 30s]
         delay: { $ref: "#/components/schemas/SubscriptionDelay" }
         delete_with_stream: { description: Whether the subscription is deleted when its stream expires or is deleted., type: boolean }
         where: &sub_where
@@ -6566,7 +6581,7 @@ components:
       type: object
       additionalProperties: false
       properties: &delivery
-        type: { enum: [pull, webhook], default: pull }
+        type: { enum: [pull, webhook], x-default: pull }
         url:
           description: |
             The `http` or `https` URL of the endpoint, without user information or a fragment. Required for a webhook.
@@ -6582,7 +6597,7 @@ components:
             - `cloudevents`: One CloudEvent in structured mode.
             - `batch`: An array of CloudEvents.
           enum: [record, cloudevents, batch]
-          default: record
+          x-default: record
         secret:
           description: |
             The signing secret. If omitted, the server generates one and returns it once. Other responses show `****`.
@@ -6592,13 +6607,13 @@ components:
         timeout:
           description: The timeout for one attempt, from 100ms to 2m.
           allOf: [ { $ref: "#/components/schemas/Duration" } ]
-          default: 15s
+          x-default: 15s
         concurrency:
           description: The maximum number of concurrent attempts.
           type: integer
           minimum: 1
           maximum: 256
-          default: 8
+          x-default: 8
         rate_limit:
           description: The maximum number of attempts per second. Null (the default) means no limit.
           type: [integer, "null"]
@@ -6608,11 +6623,11 @@ components:
           type: object
           additionalProperties: false
           properties: &deliveryBatch
-            max_records: { type: integer, minimum: 1, maximum: 1000, default: 100 }
+            max_records: { type: integer, minimum: 1, maximum: 1000, x-default: 100 }
             linger:
               description: How long to wait for more records before sending a batch that is not full. At most 1m.
               allOf: [ { $ref: "#/components/schemas/DurationOrZero" } ]
-              default: 100ms
+              x-default: 100ms
         retry:
           description: |
             The retry delays after the first failure, the second failure, and so on, with up to 20% jitter in either
@@ -6620,7 +6635,7 @@ components:
           type: array
           maxItems: 32
           items: { $ref: "#/components/schemas/DurationOrZero" }
-          default: [5s, 5m, 30m, 2h, 5h, 10h, 14h, 20h, 24h]
+          x-default: [5s, 5m, 30m, 2h, 5h, 10h, 14h, 20h, 24h]
         disable_after:
           description: |
             The server disables the subscription if all attempts fail for this long, from 1m to 365d. Null turns this
@@ -6628,7 +6643,7 @@ components:
           anyOf:
             - { $ref: "#/components/schemas/Duration" }
             - { type: "null" }
-          default: 120h
+          x-default: 120h
         secret_url: { $ref: "#/components/schemas/SecretURL" }
         forward_headers:
           description: |
@@ -7085,19 +7100,19 @@ components:
       type: object
       additionalProperties: false
       properties:
-        max_messages: { type: integer, minimum: 1, maximum: 10000, default: 100 }
+        max_messages: { type: integer, minimum: 1, maximum: 10000, x-default: 100 }
         max_bytes:
           description: |
             The approximate maximum size of the response in bytes, at most 16 MiB. The response includes the first
             message even if that message is larger.
           type: string
           pattern: "^[1-9][0-9]{0,7}$"
-          default: "1048576"
+          x-default: "1048576"
         wait:
           description: How long to wait for the first message, at most 60s.
           type: string
           pattern: "^[0-9]{1,9}(ms|s|m)$"
-          default: 0s
+          x-default: 0s
         consumer: { $ref: "#/components/schemas/ConsumerName" }
     Pulled:
       type: object

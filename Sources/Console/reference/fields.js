@@ -18,7 +18,8 @@ const schemaName = node => (node?.$ref?.startsWith("#/components/schemas/") ? no
 export function typeOf(api, node) {
   if (node === true) return "any JSON";
   const schema = api.follow(node);
-  if (!schema.type && schema.allOf?.[0].$ref) return typeOf(api, { ...schema.allOf[0], default: schema.default });
+  const preset = schema.default ?? schema["x-default"];
+  if (!schema.type && schema.allOf?.[0].$ref) return typeOf(api, { ...schema.allOf[0], default: preset });
   if ("const" in schema) return JSON.stringify(schema.const);
   if (schema.enum) return schema.enum.map((/** @type {unknown} */ one) => JSON.stringify(one)).join(" or ");
   /** @type {unknown[] | undefined} */
@@ -33,7 +34,7 @@ export function typeOf(api, node) {
   if (text === "object" && schemaName(node)) text = schemaName(node);
   if (schema.minimum !== undefined || schema.maximum !== undefined)
     text += ` ${schema.minimum ?? "…"} to ${schema.maximum ?? "…"}`;
-  return schema.default === undefined ? text : `${text} (default: ${JSON.stringify(schema.default)})`;
+  return preset === undefined ? text : `${text} (default: ${JSON.stringify(preset)})`;
 }
 
 /**

@@ -170,6 +170,12 @@ def test_request_bodies_forbid_unknown_fields():
             and "additionalProperties" not in schema and schema is not event] == []
 
 
+def test_request_bodies_use_x_default_instead_of_default():
+    """Generated Python clients send each `default`, so an update would reset the settings that it does not name."""
+    schemas = strict_openapi.reachable(CONTRACT, strict_openapi.of_operations(CONTRACT, "requestBody"))
+    assert [schema for schema in schemas if "default" in schema] == []
+
+
 @pytest.mark.parametrize("name, change", [
     ("Stream", {"added": 1}),
     ("Stream", {"retention": {"age": "7d", "bytes": None, "added": 1}}),
