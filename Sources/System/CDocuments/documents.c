@@ -125,6 +125,9 @@ static const millrace_console_file files[] = {
   {"index.html", (const unsigned char[]){
 #embed "../../Console/index.html" suffix(,)
   0}},
+  {"millrace.js", (const unsigned char[]){
+#embed "../../../clients/typescript/millrace.js" suffix(,)
+  0}},
   {"pages/audit.js", (const unsigned char[]){
 #embed "../../Console/pages/audit.js" suffix(,)
   0}},
@@ -379,6 +382,9 @@ static const millrace_console_file files[] = {
   0}},
   {"ui/copy.js", (const unsigned char[]){
 #embed "../../Console/ui/copy.js" suffix(,)
+  0}},
+  {"ui/csv-download.js", (const unsigned char[]){
+#embed "../../Console/ui/csv-download.js" suffix(,)
   0}},
   {"ui/dialog.js", (const unsigned char[]){
 #embed "../../Console/ui/dialog.js" suffix(,)
