@@ -23,7 +23,11 @@ def test_the_process_figures_are_the_processs(server):
     assert len(builds) == 1 and builds[0].value == 1 and builds[0].labels["version"]
 
 
-def test_requests_records_and_bytes_are_counted(server, stream):
+def test_requests_records_and_bytes_are_counted(fresh):
+    # On the shared server, the queries and subscriptions of earlier tests can still append records.
+    server, stream = fresh().start(), "counted"
+    server.create(stream)
+
     def appends(found):
         return value(found, "millrace_http_requests", "_total", operation="appendToStream", status="200")
 
