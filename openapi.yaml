@@ -1961,8 +1961,8 @@ paths:
       tags: [views]
       summary: List or follow the rows of a view or table
       description: |
-        Returns a page of rows, sorted by the bytes of their keys. Each page shows the view at one moment. To filter or
-        sort rows, use the view as a table in [SQL](#/paths/~1v1~1sql/post). The name can also be that of a stream that
+        Returns a page of rows, sorted by the bytes of their keys. Without a filter, each page shows the view at one
+        moment. To sort rows, use the view as a table in [SQL](#/paths/~1v1~1sql/post). The name can also be that of a stream that
         is a table.
 
         With `format=ndjson` or `format=csv`, the response has the values of all rows as of one moment.
@@ -1990,6 +1990,16 @@ paths:
 
         NDJSON has the lines `{"snapshot":{}}`, `{"ready":{"cursor":"…"}}` and `{"status":{"state":"…"}}` among its
         records. Blank lines are heartbeats.
+
+        A read with `where`, `select` or a ticket with a condition is *filtered*, and differs as follows:
+
+        - A row that stops matching is removed with the value `null`. Changes of other rows are not sent.
+        - A change has only `key` and `value`, and in NDJSON also `cursor`.
+        - The cursor is a checksum of your copy, so send the one that came with the last change that you applied. A
+          client that reconnects receives only `ready` if its copy is still correct, and otherwise a new snapshot.
+        - A row for which an expression raises an error does not match. A page reports that in `warnings`, and a live
+          read in a `warning` event or line. Errors in a ticket's condition are not reported.
+        - A live read can have at most 100,000 rows, and `format` is not available.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
@@ -2002,6 +2012,9 @@ paths:
         - $ref: "#/components/parameters/ticket"
         - $ref: "#/components/parameters/exportFormat"
         - $ref: "#/components/parameters/escapeFormulas"
+        - $ref: "#/components/parameters/rowCondition"
+        - $ref: "#/components/parameters/rowProjection"
+        - $ref: "#/components/parameters/rowParameters"
       responses:
         "200":
           description: A page of rows, or a live response.
@@ -2018,12 +2031,17 @@ paths:
                     type: array
                     items: { $ref: "#/components/schemas/ViewRow" }
                   next_page_token: { $ref: "#/components/schemas/NextPageToken" }
-                  cursor: { description: The position in the view's stream of changes at which this page was read., type: string }
+                  cursor:
+                    description: |
+                      The position in the view's stream of changes at which this page was read. The cursor of a filtered
+                      page is valid only for a filtered live read of rows.
+                    type: string
                   view_state: { $ref: "#/components/schemas/StaleViewState" }
                   warnings:
                     description: |
                       Present if a source upstream is paused or has failed, or if the rows began with trimmed input. With
-                      `fresh=true`, also if an upstream query or view has stopped.
+                      `fresh=true`, also if an upstream query or view has stopped. Also reports errors and likely
+                      mistakes in `where` and `select`.
                     type: array
                     items: { type: string }
             application/x-ndjson:
@@ -2037,6 +2055,7 @@ paths:
         "404": { $ref: "#/components/responses/Problem" }
         "406": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/views/{view}/rows/{key}:
@@ -2062,6 +2081,7 @@ paths:
       description: |
         Returns the row as an object with one field for each result column, or 404 `row_not_found`. A live response has
         the same events as [that of all rows](#/paths/~1v1~1views~1{view}~1rows/get), and the row need not exist yet.
+        A row that does not match `where` or the ticket's condition is treated as missing.
       parameters:
         - $ref: "#/components/parameters/fresh"
         - $ref: "#/components/parameters/live"
@@ -2070,12 +2090,15 @@ paths:
         - $ref: "#/components/parameters/lastEventID"
         - $ref: "#/components/parameters/lastEventIDInQuery"
         - $ref: "#/components/parameters/ticket"
+        - $ref: "#/components/parameters/rowCondition"
+        - $ref: "#/components/parameters/rowProjection"
+        - $ref: "#/components/parameters/rowParameters"
       responses:
         "200":
           description: The row, or a live response.
           headers:
             Millrace-Cursor:
-              description: The position in the view's stream of changes at which the row was read.
+              description: The position in the view's stream of changes at which the row was read, or the cursor of a filtered read.
               schema: { type: string }
             Millrace-View-State: { $ref: "#/components/headers/ViewState" }
             Millrace-Warnings: { $ref: "#/components/headers/RowWarnings" }
@@ -2099,6 +2122,7 @@ paths:
               schema: { $ref: "#/components/schemas/Problem" }
         "406": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/subscriptions:
@@ -4417,15 +4441,15 @@ paths:
                   description: |
                     A SQL condition of up to 2,048 bytes that restricts every read with the ticket, such as
                     `user = 'ada'`. The reader's own `where` and `select`, and their errors and warnings, see only the
-                    records that match it. It is signed but not encrypted. It requires authentication to be on, and
-                    does not apply to views.
+                    records or rows that match it. It is signed but not encrypted. It requires authentication to be on.
+                    The limit includes the values of its parameters.
                   type: string
                   minLength: 1
                 sql:
                   description: The statement, if the path is `/v1/sql`. With its parameters, it can take 7 KiB after percent-encoding.
                   type: string
                 params:
-                  description: The parameters of `sql`, as an object or an array.
+                  description: The parameters of `sql`, as an object or an array, or those of `where`, as an object.
                   # With `oneOf`, the TypeScript client of openapi-generator would send an empty object instead.
                   if: { type: object }
                   else: { type: array }
@@ -5015,6 +5039,27 @@ components:
         Replace the value of each record with a JSON object of these SQL expressions, such as `id, total * 2 AS twice`.
         The shard, offset, timestamp, key and headers remain.
       schema: { type: string, minLength: 1 }
+    rowCondition:
+      name: where
+      in: query
+      description: |
+        Return only rows that match this SQL condition, such as `customer = :id AND total > 100`. Its columns are the
+        fields of the row, `_key` and `_value`. The text may have up to 4 KiB with the values of its parameters, and no
+        subqueries or aggregates. If it compares `_key` or the view's first `GROUP BY` terms with values, only those
+        rows are read.
+      schema: { type: string, minLength: 1 }
+    rowProjection:
+      name: select
+      in: query
+      description: Replace each row with a JSON object of these SQL expressions, such as `id, total * 2 AS twice`. The key remains.
+      schema: { type: string, minLength: 1 }
+    rowParameters:
+      name: params
+      in: query
+      description: |
+        The values of the parameters in `where` and `select`, as a JSON object such as `{"id":"ada"}` for `:id`. A value
+        is text, a number, a boolean or null, or an array of these for `IN (:name)`.
+      schema: { type: string }
     until:
       name: until
       in: query
@@ -5831,7 +5876,7 @@ components:
       type: object
       required: [event, data]
       properties:
-        event: { anyOf: [{ enum: [open, snapshot, record, message, ready, status, checkpoint, problem, end] }, { type: string }] }
+        event: { anyOf: [{ enum: [open, snapshot, record, message, ready, status, warning, checkpoint, problem, end] }, { type: string }] }
         data: { type: string }
         id: { description: The value from which to resume after this event., type: string }
         retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }

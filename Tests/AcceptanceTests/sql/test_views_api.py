@@ -201,8 +201,6 @@ def test_scopes_and_tickets(fresh):
     assert server.get("/v1/views", headers=token("other", "queries:manage:other")).json["items"] == []
     assert len(server.get("/v1/views/spend/rows?fresh=true", headers=reader).json["items"]) == 2
 
-    pinned = server.request("POST", "/v1/tickets", {"path": "/v1/views/spend/rows", "where": "n > 0"}, reader)
-    assert pinned.json["pointer"] == "/where"
     ticket = server.request("POST", "/v1/tickets", {"path": "/v1/views/spend/rows/u1"}, reader).json
     assert server.get(f"/v1/views/spend/rows?ticket={ticket['ticket']}").status == 401
     with contextlib.closing(Replica(server, ticket["url"])) as replica:

@@ -1,5 +1,6 @@
 // `millrace tickets`: creates URLs that read one stream, view or statement without a token.
 import ArgumentParser
+import NIOCore
 import Wire
 
 struct TicketsCommand: ParsableCommand {
@@ -13,6 +14,7 @@ struct TicketsCreate: ClientCommand {
     commandName: "create", abstract: "Create a ticket and print its URL.",
     discussion: """
         millrace tickets create --stream orders --where "user = 'ada'"
+        millrace tickets create --view spend --where 'user = :user' --param user=ada
         millrace tickets create --view spend --session --expire-after 1h
         millrace tickets create --sql 'SELECT count(*) FROM orders'
 
@@ -32,8 +34,10 @@ struct TicketsCreate: ClientCommand {
   var path: String?
   @Option(
     name: .customLong("where"), parsing: .unconditionalSingleValue,
-    help: ArgumentHelp("Show only records that match this SQL condition.", valueName: "CONDITION"))
+    help: ArgumentHelp(
+      "Show only the records or rows that match this SQL condition.", valueName: "CONDITION"))
   var conditions: [String] = []
+  @OptionGroup var binding: ParameterFlags
   @Option(
     name: [.long, .customLong("ttl")],
     help: ArgumentHelp(
@@ -70,13 +74,19 @@ struct TicketsCreate: ClientCommand {
     if reusable { fields["reusable"] = true }
     if session { fields["session"] = true }
     let client = try response.client()
-    let request = ClientRequest(
-      "POST", ClientRequest.path("tickets"), json: try extra.merged(fields), isIdempotent: true)
+    let body = try extra.merged(fields)
+    var request = ClientRequest(
+      "POST", ClientRequest.path("tickets"), json: body, isIdempotent: true)
+    let parameters = try binding.object()
+    if let parameters {
+      request.body = ByteBuffer(string: "\(body.text().dropLast()),\"params\":\(parameters)}")
+    }
     let ticket: JSONValue
     do throws(CommandError) {
       ticket = try client.json(request)
     } catch {
-      throw error.pointing(into: ["where": conditions.first, "sql": sql])
+      // The server counts positions in a condition after it has inserted the parameters.
+      throw error.pointing(into: ["where": parameters == nil ? conditions.first : nil, "sql": sql])
     }
     try warnIfMissing(client)
     let url = client.server.url + (ticket["url"]?.displayText ?? "")

@@ -10,7 +10,7 @@ struct ViewsCommand: ParsableCommand {
         millrace views create spend \\
           'SELECT user, sum(total) AS spent FROM orders GROUP BY user'
         millrace views get spend u1
-        millrace views rows spend --follow
+        millrace views rows spend --where 'spent > 100' --follow
         millrace sql 'SELECT * FROM spend ORDER BY spent DESC LIMIT 10'
       """,
     subcommands: [
@@ -55,9 +55,32 @@ struct RowReading: ParsableArguments {
       line {"snapshot":{}} means that all rows are sent again.
       """)
   var follow = false
+  @Option(
+    name: .customLong("where"), parsing: .unconditionalSingleValue,
+    help: ArgumentHelp(
+      "Print only rows that match this SQL condition, such as \"total > 100\".",
+      valueName: "CONDITION"))
+  var conditions: [String] = []
+  @Option(
+    name: .customLong("select"), parsing: .unconditionalSingleValue,
+    help: ArgumentHelp(
+      "Replace each row with these SQL expressions, such as \"id, total * 2 AS twice\".",
+      valueName: "COLUMNS"))
+  var projections: [String] = []
+  @OptionGroup var binding: ParameterFlags
   @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
-  var query: [(name: String, value: String)] { fresh ? [("fresh", "true")] : [] }
+  func validate() throws { try FilterFlags.rejectRepeated(conditions, projections) }
+
+  /// - Parameter isFirst: Whether this is the command's first request, which alone waits for fresh rows.
+  func query(isFirst: Bool = true) throws(CommandError) -> [(name: String, value: String)] {
+    let parameters = try binding.object()
+    let values: [(String, String?)] = [
+      ("fresh", fresh && isFirst ? "true" : nil), ("where", conditions.first),
+      ("select", projections.first), ("params", parameters),
+    ]
+    return values.compactMap { name, value in value.map { (name: name, value: $0) } }
+  }
 
   /// Returns the reasons why the rows in a response may be stale or incomplete.
   static func warnings(in response: Response, of name: String) -> [String] {
@@ -76,8 +99,8 @@ struct RowReading: ParsableArguments {
     var status = LiveStatus()
     var retryPolicy = RetryPolicy(RetryPolicy.forever)
     while true {
-      var request = ClientRequest(
-        "GET", path, query: (lastID == nil ? query : []) + [("live", "sse")])
+      let query = try self.query(isFirst: lastID == nil)
+      var request = ClientRequest("GET", path, query: query + [("live", "sse")])
       request.headers = lastID.map { [("last-event-id", $0)] } ?? []
       request.timeout = nil
       var events = EventParser(lastID: lastID)
@@ -98,6 +121,7 @@ struct RowReading: ParsableArguments {
           case "problem":
             problem = Response(status: ServerProblem(event: data).status, body: Array(data.bytes))
           case "status": status.report(data)
+          case "warning": Messages.warning(data["message"]?.text ?? "")
           case "end": isDeleted = true
           default: break
           }
@@ -145,7 +169,7 @@ private struct LiveStatus {
 struct ViewsRows: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "rows", abstract: "Print the rows of a view or table, or follow their changes.",
-    discussion: "To filter or sort rows, use `millrace sql`.\n\n\(ExitCodes.help)")
+    discussion: "To sort rows, use `millrace sql`.\n\n\(ExitCodes.help)")
 
   @Argument(help: "Name of the view or table.") var name: String
   @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
@@ -159,11 +183,13 @@ struct ViewsRows: ClientCommand {
     if reading.follow { return try reading.follow(path) }
     let client = Client(try reading.serverOptions.server())
     var printer = RowPagePrinter(format ?? (Terminal.output.isTerminal ? .table : .json), csv: csv)
-    var query = reading.query
+    var token = ""
     var warned: Set<String> = []
     repeat {
-      let response = try client.send(
-        ClientRequest("GET", path, query: query + [("page_size", "1000")]))
+      var query = try reading.query(isFirst: token.isEmpty)
+      query.append(("page_size", "1000"))
+      if !token.isEmpty { query.append(("page_token", token)) }
+      let response = try client.send(ClientRequest("GET", path, query: query))
       for warning in RowReading.warnings(in: response, of: name)
       where warned.insert(warning).inserted {
         Messages.warning(warning)
@@ -173,9 +199,8 @@ struct ViewsRows: ClientCommand {
         throw CommandError("the response from \(client.server.url) is not from a Millrace server")
       }
       try printer.add(items.compactMap { $0["value"] })
-      let token = page["next_page_token"]?.text ?? ""
-      query = token.isEmpty ? [] : [("page_token", token)]
-    } while !query.isEmpty
+      token = page["next_page_token"]?.text ?? ""
+    } while !token.isEmpty
     printer.finish()
   }
 }
@@ -201,7 +226,7 @@ struct ViewsGet: ClientCommand {
     if reading.follow { return try reading.follow(path) }
     let client = Client(try reading.serverOptions.server())
     do throws(CommandError) {
-      let response = try client.send(ClientRequest("GET", path, query: reading.query))
+      let response = try client.send(ClientRequest("GET", path, query: try reading.query()))
       for warning in RowReading.warnings(in: response, of: name) { Messages.warning(warning) }
       Terminal.output.write(json: response.body)
     } catch {

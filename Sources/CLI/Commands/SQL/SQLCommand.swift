@@ -28,12 +28,7 @@ struct SQLCommand: ClientCommand {
       """)
 
   @Argument(help: "One SELECT statement.") var statement: String?
-  @Option(
-    name: .customLong("param"),
-    help: ArgumentHelp(
-      "Bind :NAME. A value that is valid JSON keeps its type; any other value is text. Repeatable.",
-      valueName: "NAME=VALUE"))
-  var parameters: [String] = []
+  @OptionGroup var binding: ParameterFlags
   @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
   @OptionGroup var csv: CSVOptions
   @Flag(
@@ -51,7 +46,7 @@ struct SQLCommand: ClientCommand {
   func validate() throws { try format?.validate(follows: follow) }
 
   func execute() throws(CommandError) {
-    let parameters = try parameterObject()
+    let parameters = try binding.object()
     var fields = try eventTime.fields(with: inputs)
     refresh.add(to: &fields)
     let server = try serverOptions.server()
@@ -62,24 +57,6 @@ struct SQLCommand: ClientCommand {
       Client(server), parameters: parameters, fields: fields, follows: follow,
       printer: RowPrinter(format ?? (Terminal.output.isTerminal ? .table : .json), csv: csv))
     if let text { try session.run(text) } else { try SQLPrompt(session).run() }
-  }
-
-  /// Returns the parameters as the text of a JSON object, which keeps their numbers exact.
-  private func parameterObject() throws(CommandError) -> String? {
-    var members: [String] = []
-    for parameter in parameters {
-      guard let equals = parameter.firstIndex(of: "="), equals != parameter.startIndex else {
-        throw CommandError(
-          "--param \(parameter): expected NAME=VALUE", hint: "For example: --param user=ada",
-          code: ExitCodes.usage)
-      }
-      let value = String(parameter[equals...].dropFirst())
-      let isJSON = Array(value.utf8).withUnsafeBytes { (try? JSONScanner.value($0)) != nil }
-      members.append(
-        JSONValue.string(String(parameter[..<equals])).text() + ":"
-          + (isJSON ? value : JSONValue.string(value).text()))
-    }
-    return members.isEmpty ? nil : "{\(members.joined(separator: ","))}"
   }
 
   static func standardInput() throws(CommandError) -> String {

@@ -49,8 +49,13 @@ enum TicketHandlers {
     if path == StatementURL.path || path.hasPrefix(StatementURL.path + "?") {
       return try issue(request, forStatementIn: object, path: path, validity)
     }
-    for name in ["sql", "params"] where object[name] != nil {
-      throw JSONFields.badValue("/\(name)", "this field requires the path \(StatementURL.path).")
+    guard object["sql"] == nil else {
+      throw JSONFields.badValue("/sql", "this field requires the path \(StatementURL.path).")
+    }
+    let hasCondition = try object.text("where") != nil
+    guard object["params"] == nil || hasCondition else {
+      throw JSONFields.badValue(
+        "/params", "this field requires `where` or the path \(StatementURL.path).")
     }
     if path.hasPrefix(StreamSelection.path + "?") {
       return try issue(request, forStreamsIn: path, validity, condition: try object.text("where"))
@@ -67,16 +72,11 @@ enum TicketHandlers {
     }
     try request.require(.readStreams, on: name)
     request.audited?.target = path
-    guard let condition = try object.text("where"),
+    let pinsRows = route.resource == .view
+    guard let condition = try Self.condition(in: object, pinsRows: pinsRows, request),
       let spec = FilterSpec(pinned: condition, condition: nil, projection: nil)
     else {
       return try issue(request, DurablePath.canonical(path), scopes: reading([name]), validity)
-    }
-    guard route.resource == .stream else {
-      throw JSONFields.badValue(
-        "/where",
-        "a ticket for a view cannot have a condition. To restrict it to one row, use the path "
-          + "/v1/views/\(name)/rows/KEY.")
     }
     guard !route.traits.contains(.isDurableStreams) else {
       throw JSONFields.badValue(
@@ -91,10 +91,29 @@ enum TicketHandlers {
           problem.facts.append(("pointer", .text("/where")))
           throw problem
         }
-        try issue(request, path, scopes: reading([name]), validity, condition: condition)
+        try issue(
+          request, path, scopes: reading([name]), validity, condition: condition, pinsRows: pinsRows
+        )
       } catch {
         request.fail(error)
       }
+    }
+  }
+
+  /// Returns the field `where` with the values of its parameters, which the ticket thereby fixes.
+  private static func condition(in object: JSONFields, pinsRows: Bool, _ request: Request)
+    throws(Problem) -> String?
+  {
+    guard let text = try object.text("where") else { return nil }
+    if pinsRows, let reason = RowFilter.unavailableColumn(in: text) {
+      throw JSONFields.badValue("/where", reason)
+    }
+    let json = try parameterText(in: request)
+    guard pinsRows || json != nil else { return text }
+    do throws(FilterParameters.Fault) {
+      return try FilterText(text).inserting(try FilterParameters(json: json))
+    } catch {
+      throw JSONFields.badValue("/params", error.message)
     }
   }
 
@@ -208,12 +227,13 @@ enum TicketHandlers {
   /// - Parameter options: Query parameters for the URL that the ticket does not restrict, each after an ampersand.
   private static func issue(
     _ request: Request, _ path: String, options: String = "", scopes: Scopes, _ validity: Validity,
-    condition: String? = nil
+    condition: String? = nil, pinsRows: Bool = false
   ) throws(Problem) {
     let now = request.loop.gateway.clock.now
     let end = now + validity.ttl
     let ticket = try request.loop.gateway.makeTicket(
-      request.access, path, scopes: scopes, condition: condition, isReusable: validity.isReusable,
+      request.access, path, scopes: scopes, condition: condition, pinsRows: pinsRows,
+      isReusable: validity.isReusable,
       until: end, now: now)
     request.respondJSON(201, headers: [("cache-control", "no-store")]) {
       JSONValue.object([
@@ -271,7 +291,8 @@ extension Gateway {
   /// - Parameter scopes: The scopes that `path` needs. A ticket contains them if its token is a JWT.
   /// - Throws: `overloaded`
   func makeTicket(
-    _ access: Access, _ path: String, scopes: Scopes, condition: String?, isReusable: Bool,
+    _ access: Access, _ path: String, scopes: Scopes, condition: String?, pinsRows: Bool,
+    isReusable: Bool,
     until end: Timestamp,
     now: Timestamp
   ) throws(Problem) -> String {
@@ -280,6 +301,7 @@ extension Gateway {
     let (token, key) = try sealed(basis.token, basis.key, scopes)
     var seal = AccessSeal(.ticket, until: end, node: ownName, token: token)
     seal.condition = condition
+    seal.pinsRows = pinsRows
     seal.isReusable = isReusable
     guard isReusable || tickets.add(seal, at: now) else {
       throw Problem(.overloaded, "Too many unused tickets are outstanding. Retry later.")

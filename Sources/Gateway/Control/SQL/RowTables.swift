@@ -53,8 +53,8 @@ final class ViewTable: RowTable {
     guard scan.key == nil, !scan.equalFields.isEmpty, positions[scan.id] == nil else {
       return read(selection, for: scan, reply: reply)
     }
-    reader.findKeyColumn { [self] column in
-      guard let (_, key) = zip(scan.equalFields, scan.groupKeys).first(where: { $0.0 == column })
+    reader.findKeyColumns { [self] columns in
+      guard let (_, key) = zip(scan.equalFields, scan.groupKeys).first(where: { [$0.0] == columns })
       else {
         return read(selection, for: scan, reply: reply)
       }

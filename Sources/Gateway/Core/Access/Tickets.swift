@@ -21,6 +21,8 @@ package struct AccessSeal: Sendable {
   var token: String
   /// The SQL condition that restricts every read with this ticket.
   package var condition: String?
+  /// Whether the condition applies to the rows of a view or table, and not to records.
+  package var pinsRows = false
   /// Whether the ticket is valid for any number of requests until it expires.
   package var isReusable = false
 
@@ -32,6 +34,8 @@ package struct AccessSeal: Sendable {
   /// Replaces the purpose of a ticket that has a condition. Older nodes do not know this value, so they reject the
   /// ticket instead of ignoring the condition.
   private static let pinnedTicket: UInt8 = 3
+  /// The same for a condition on rows. Some older nodes know `pinnedTicket`, but apply its condition only to records.
+  private static let pinnedRowsTicket: UInt8 = 5
   /// Is added to the purpose of a reusable ticket, which older nodes therefore reject.
   private static let reusableBit: UInt8 = 0x80
   private static let nonceBytes = 16
@@ -47,7 +51,8 @@ package struct AccessSeal: Sendable {
 
   private func head() -> ByteBuffer {
     var head = ByteBuffer()
-    let kind = condition == nil ? purpose.rawValue : Self.pinnedTicket
+    let pinnedKind = pinsRows ? Self.pinnedRowsTicket : Self.pinnedTicket
+    let kind = condition == nil ? purpose.rawValue : pinnedKind
     head.writeInteger(isReusable ? kind | Self.reusableBit : kind)
     head.writeInteger(expiresAt.milliseconds)
     head.writeBytes(nonce)
@@ -88,7 +93,8 @@ package struct AccessSeal: Sendable {
     guard let code = buffer.readBytes(length: codeBytes),
       let flaggedKind = buffer.readInteger(as: UInt8.self),
       case let kind = flaggedKind & ~reusableBit,
-      let purpose = kind == pinnedTicket ? .ticket : Purpose(rawValue: kind),
+      case let isPinned = kind == pinnedTicket || kind == pinnedRowsTicket,
+      let purpose = isPinned ? .ticket : Purpose(rawValue: kind),
       let expiresAt = buffer.readInteger(as: Int64.self),
       let nonce = buffer.readBytes(length: nonceBytes),
       let nodeBytes = buffer.readInteger(as: UInt8.self),
@@ -97,7 +103,7 @@ package struct AccessSeal: Sendable {
       node.utf8.count == Int(nodeBytes)
     else { return nil }
     var condition: String?
-    if kind == pinnedTicket {
+    if isPinned {
       guard let count = buffer.readInteger(as: UInt16.self),
         let text = buffer.readBytes(length: Int(count)),
         let valid = String(validating: text, as: UTF8.self)
@@ -108,6 +114,7 @@ package struct AccessSeal: Sendable {
       purpose, until: Timestamp(milliseconds: expiresAt), node: node, token: String(buffer: buffer))
     seal.nonce = nonce
     seal.condition = condition
+    seal.pinsRows = kind == pinnedRowsTicket
     seal.isReusable = flaggedKind != kind
     return (seal, code)
   }

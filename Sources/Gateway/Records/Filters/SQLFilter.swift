@@ -38,21 +38,32 @@ package struct SQLFilter: Sendable {
   /// `executor`, and never within this call.
   func evaluate(
     _ chunk: FrameChunk, _ range: Range<Offset>, shard: Int, on executor: any Executor,
-    attempt: Int = 1, done: @escaping (Result<Selection, SQLError>) -> Void
+    done: @escaping (Result<Selection, SQLError>) -> Void
   ) {
-    let done = Confined(done, to: executor)
-    evaluator.evaluate(spec, chunk: chunk, range: range, shard: shard) { result in
-      if case .failure(let error) = result, error.kind == .busy, attempt < Self.attemptsMax {
-        executor.execute {
-          executor.schedule(after: Self.backoff.delay(afterFailures: attempt)) {
-            evaluate(
-              chunk, range, shard: shard, on: executor, attempt: attempt + 1, done: done.value)
-          }
-        }
-        return
-      }
+    Self.retryWhileBusy(on: executor) { reply in
+      evaluator.evaluate(spec, chunk: chunk, range: range, shard: shard, reply: reply)
+    } done: { (result: Result<FilterResult, SQLError>) in
+      done(result.map { Selection($0, of: chunk, from: range.lowerBound) })
+    }
+  }
+
+  /// Makes a call to an evaluator, and repeats it while that is busy. Calls `done` on `executor`, and never within this
+  /// call.
+  static func retryWhileBusy<Value: Sendable>(
+    on executor: any Executor, attempt: Int = 1,
+    call: @escaping (@escaping @Sendable (Result<Value, SQLError>) -> Void) -> Void,
+    done: @escaping (Result<Value, SQLError>) -> Void
+  ) {
+    let job = Confined((call: call, done: done), to: executor)
+    call { result in
       executor.execute {
-        done.value(result.map { Selection($0, of: chunk, from: range.lowerBound) })
+        guard case .failure(let error) = result, error.kind == .busy, attempt < attemptsMax else {
+          return job.value.done(result)
+        }
+        executor.schedule(after: backoff.delay(afterFailures: attempt)) {
+          retryWhileBusy(
+            on: executor, attempt: attempt + 1, call: job.value.call, done: job.value.done)
+        }
       }
     }
   }

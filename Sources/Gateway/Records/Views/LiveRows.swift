@@ -9,16 +9,27 @@ import Wire
 /// for their own page. The client's copy then equals the view at that offset, where a `TailReader` takes over. If the
 /// client falls so far behind that changes are trimmed, it gets a new snapshot.
 ///
+/// With a filter, the reader also tracks the client's copy, and a `RowFollower` takes over. Such a read resumes by
+/// taking a snapshot without sending it. Only if that differs from the client's copy does the client get a snapshot.
+///
 /// Must be used only on the request's event loop.
 final class LiveRows: SteppedProducer {
   /// The event ID during a snapshot. A client that reconnects with it gets a new snapshot.
   static let snapshotID = "snapshot"
   /// The limit of a `TailReader`.
   static let shardsMax = 64
-  private static let pageBytesMax = 256 << 10
-  private static let pageRowsMax = 5000
-  private static let changesMissing = Problem(
+  private static let readBytesMax = 256 << 10
+  static let changesMissing = Problem(
     .ownerMoved, "The latest changes of the view are not available yet. Reconnect.")
+
+  /// What the client has when it connects.
+  enum Start {
+    case nothing
+    /// The cursor of a read without a filter.
+    case offsets(Cursor)
+    /// The cursor of a read with a filter.
+    case checksum(String)
+  }
 
   /// The rows with keys after those of the previous range, which were all read at the same offsets of the changes.
   private struct KeyRange {
@@ -30,8 +41,16 @@ final class LiveRows: SteppedProducer {
   private let request: Request
   private let reader: ViewReader
   private let format: LiveFormat
-  /// The keys to follow, in byte order, or nil for all rows.
+  /// The keys to follow, or nil for all rows.
   private let keys: [ByteBuffer]?
+  private let filter: RowFilter?
+  /// The rows of the current snapshot and the changes after it. Set exactly if there is a filter.
+  private var copy: RowCopy?
+  /// The cursor of the client's copy, while the current snapshot is compared with it instead of being sent.
+  private var resumedCursor: String?
+  /// Counts a filter that must be evaluated for every change against the node's limit.
+  private var unindexedFilter: LiveFilter?
+  private var lastHeartbeat: Duration
   /// The pages of the current snapshot, in key order.
   private var ranges: [KeyRange] = []
   var blocked: [() -> Void] = []
@@ -42,16 +61,19 @@ final class LiveRows: SteppedProducer {
   private var reportedWarnings: [String] = []
   /// The statement that the client's rows began with.
   private var statementNumber: Int64
-  private weak var follower: TailReader?
+  private weak var follower: (any ResponseProducer)?
 
-  init(_ request: Request, _ reader: ViewReader, format: LiveFormat, keys: [ByteBuffer]?) {
+  init(
+    _ request: Request, _ reader: ViewReader, format: LiveFormat, keys: [ByteBuffer]?,
+    filter: RowFilter?
+  ) {
     self.request = request
     self.reader = reader
     self.format = format
+    self.keys = keys
+    self.filter = filter
     statementNumber = reader.statementNumber
-    self.keys = keys?.ordered {
-      $0.readableBytesView.lexicographicallyPrecedes($1.readableBytesView)
-    }
+    lastHeartbeat = request.arrivalTime
   }
 
   var exchange: any Exchange { request.exchange }
@@ -64,16 +86,19 @@ final class LiveRows: SteppedProducer {
     reader.cursor(at: offsets, mark: format == .lines ? nil : request.access.mark, isEnded: isEnded)
   }
 
-  /// Continues from `cursor` if the changes after it are available, and otherwise sends a snapshot.
-  func start(from cursor: Cursor?, fresh: Bool) {
+  /// Continues from the client's cursor if that is possible, and otherwise sends a snapshot.
+  func start(from start: Start, fresh: Bool) {
     if request.isHead { return request.respondHead(200, headers) }
     listen()
     request.staysOpen()
-    guard let cursor else { return readPage(fresh: fresh) }
+    if case .checksum(let cursor) = start { resumedCursor = cursor }
+    guard case .offsets(let cursor) = start, filter == nil else {
+      return beginSnapshot(fresh: fresh)
+    }
     refresh { [self] in
       guard let offsets = reader.offsets(of: cursor),
         zip(changes, offsets).allSatisfy({ $0.earliest <= $1 && $1 <= $0.tail })
-      else { return readPage(fresh: fresh) }
+      else { return beginSnapshot(fresh: fresh) }
       open(id: self.cursor(at: offsets).encoded())
       follow(from: offsets)
     }
@@ -81,43 +106,76 @@ final class LiveRows: SteppedProducer {
 
   // MARK: The snapshot
 
+  /// Takes the response back from its follower, which has missed changes.
+  private func resume() {
+    resumedCursor = copy?.checksum.text
+    restart()
+  }
+
   private func restart() {
-    ranges = []
     isClosed = false
     listen()
     request.staysOpen()
-    proceed { [self] in readPage() }
+    proceed { [self] in beginSnapshot(fresh: false) }
   }
 
-  private func readPage(fresh: Bool = false) {
-    let key = keys?[ranges.count]
-    let selection: RowsRequest.Selection =
-      key.map { .key($0) }
-      ?? .page(after: ranges.last?.end, rowsMax: Self.pageRowsMax, bytesMax: Self.pageBytesMax)
-    reader.read(RowsRequest(selection), fresh: fresh) { [self] result in
+  private func beginSnapshot(fresh: Bool) {
+    ranges = []
+    if filter != nil {
+      copy = RowCopy(in: request.loop.gateway.attachments.value { RowCopyBudget() })
+    }
+    readPage(of: RowScan(reader, keys: keys, filter: filter, meter: request.metered), fresh: fresh)
+  }
+
+  private func readPage(of scan: RowScan, fresh: Bool = false) {
+    scan.read(after: ranges.last?.end, fresh: fresh) { [self] result in
       guard !isClosed else { return }
-      switch result {
-      case .failure(let problem): fail(problem)
-      case .success(let page):
-        if ranges.isEmpty { announceSnapshot() }
-        report(page.state, warnings: page.inputWarnings)
-        write(page.rows)
-        let hasMore = keys.map { ranges.count + 1 < $0.count } ?? page.hasMore
-        ranges.append(
-          KeyRange(end: hasMore ? key ?? page.rows.last?.key : nil, offsets: page.offsets))
-        guard !hasMore else { return proceed { [self] in readPage() } }
-        let offsets = ranges.map(\.offsets)
-        let first = offsets.reduce(page.offsets) { zip($0, $1).map(min) }
-        let last = offsets.reduce(page.offsets) { zip($0, $1).map(max) }
-        refresh { [self] in correct(from: first, to: last) }
-      }
+      do throws(Problem) { try add(try result.get(), of: scan) } catch { fail(error) }
     }
   }
 
+  private func add(_ step: RowScan.Step, of scan: RowScan) throws(Problem) {
+    let page = step.found
+    if let filter, unindexedFilter == nil, filter.indexedEqualities.isEmpty {
+      unindexedFilter = try LiveFilter(filter.sql, meter: nil, in: hub.liveFilters)
+    }
+    if ranges.isEmpty { announceSnapshot() }
+    report(page.state, warnings: page.inputWarnings)
+    let warnings = step.next == nil ? scan.takeWarnings() : []
+    try write(page.rows, as: page.rows.map(\.value), warnings: warnings)
+    ranges.append(KeyRange(end: step.next, offsets: page.offsets))
+    guard step.next == nil else { return proceed { [self] in readPage(of: scan) } }
+    let offsets = ranges.map(\.offsets)
+    let first = offsets.reduce(page.offsets) { zip($0, $1).map(min) }
+    let last = offsets.reduce(page.offsets) { zip($0, $1).map(max) }
+    refresh { [self] in correct(from: first, to: last) }
+  }
+
   private func announceSnapshot() {
-    let id = Self.snapshotID + (request.access.mark.map { ".\($0)" } ?? "")
+    let id = RowEvents.eventID(resumedCursor ?? Self.snapshotID, mark: request.access.mark)
     open(id: id)
+    guard resumedCursor == nil else { return }
     exchange.write(BodyChunk { RowEvents(format).write("snapshot", [:], id: id, into: &$0) })
+  }
+
+  /// - Parameter values: For each row, its value after the filter, or nil if it does not match.
+  private func write(_ rows: [OutputRecord], as values: [ByteBuffer?], warnings: [String])
+    throws(Problem)
+  {
+    guard let copy else { return write(rows) }
+    var changed: [OutputRecord] = []
+    for (row, value) in zip(rows, values) {
+      if let key = row.key, let change = try copy.set(key, to: value) { changed.append(change) }
+    }
+    if resumedCursor == nil { write(changed) }
+    if !warnings.isEmpty {
+      exchange.write(BodyChunk { FilterReport.write(warnings: warnings, format, into: &$0) })
+    }
+    // A scan can take long without finding anything to send.
+    let now = request.loop.gateway.clock.monotonic
+    guard now - lastHeartbeat >= settings.heartbeatInterval else { return }
+    lastHeartbeat = now
+    exchange.write(LiveEventEncoder.heartbeat(format))
   }
 
   private func write(_ rows: [OutputRecord]) {
@@ -133,7 +191,7 @@ final class LiveRows: SteppedProducer {
     }
     let confined = Confined(self, to: hub.executor)
     hub.source.read(
-      changes[shard], from: offsets[shard], bytesMax: Self.pageBytesMax, on: hub.executor
+      changes[shard], from: offsets[shard], bytesMax: Self.readBytesMax, on: hub.executor
     ) { outcome in
       // A read can reply at once, and a long run of such replies would overflow the stack.
       confined.executor.execute { confined.value.correct(shard, offsets, ends, with: outcome) }
@@ -149,17 +207,16 @@ final class LiveRows: SteppedProducer {
       var missed: [OutputRecord] = []
       chunk.forEachRecord(from: offsets[shard]) { record in
         guard record.offset < ends[shard] else { return false }
-        guard record.fitsTable, let key = record.key.map({ ByteBuffer(bytes: $0) }),
-          keys?.contains(key) != false, record.offset >= offsetsOfPage(with: key)[shard]
+        guard let change = RowChange(record, slot: shard, isTable: reader.view.kind == .table),
+          keys?.contains(change.key) != false,
+          record.offset >= offsetsOfPage(with: change.key)[shard]
         else { return true }
-        let deletion = reader.view.kind == .table ? RecordFilter.deletion(by: record) : nil
-        missed.append(OutputRecord(key: key, value: deletion ?? ByteBuffer(bytes: record.value)))
+        missed.append(change.row)
         return true
       }
-      write(missed)
       var next = offsets
       next[shard] = min(chunk.end, ends[shard])
-      proceed { [self] in correct(from: next, to: ends) }
+      write(missed: missed) { [self, next] in correct(from: next, to: ends) }
     case .trimmed: restart()
     case .failed(let error): fail(Problem(error))
     case .atTail, .beyondTail:
@@ -167,20 +224,38 @@ final class LiveRows: SteppedProducer {
     }
   }
 
+  private func write(missed: [OutputRecord], then step: @escaping () -> Void) {
+    guard let filter else {
+      write(missed)
+      return proceed(with: step)
+    }
+    filter.evaluate(missed) { [self] result in
+      guard !isClosed else { return }
+      do throws(Problem) {
+        let outcome = try result.get()
+        let warnings = filter.takeUnsent(outcome.failures.map(\.warning))
+        try write(missed, as: outcome.values, warnings: warnings)
+        proceed(with: step)
+      } catch {
+        fail(error)
+      }
+    }
+  }
+
   private func offsetsOfPage(with key: ByteBuffer) -> [Offset] {
     var (low, high) = (0, ranges.count - 1)
     while low < high {
       let middle = (low + high) / 2
-      let isBefore = ranges[middle].end?.readableBytesView
-        .lexicographicallyPrecedes(key.readableBytesView)
-      if isBefore == true { low = middle + 1 } else { high = middle }
+      if ranges[middle].end?.precedes(key) == true { low = middle + 1 } else { high = middle }
     }
     return ranges[low].offsets
   }
 
   private func finishSnapshot(at offsets: [Offset]) {
-    let data: JSONValue = ["cursor": .string(reader.cursor(at: offsets).encoded())]
-    let id = cursor(at: offsets).encoded()
+    let cursor = copy?.checksum.text ?? reader.cursor(at: offsets).encoded()
+    if let resumed = resumedCursor.take(), resumed != cursor { return restart() }
+    let data: JSONValue = ["cursor": .string(cursor)]
+    let id = RowEvents.eventID(cursor, mark: request.access.mark)
     exchange.write(BodyChunk { RowEvents(format).write("ready", data, id: id, into: &$0) })
     follow(from: offsets)
   }
@@ -194,14 +269,29 @@ final class LiveRows: SteppedProducer {
       return fail(Self.changesMissing)
     }
     close()
-    var filter = keys.map { RecordFilter(anyKeyOf: $0.map { Array(buffer: $0) }) }
-    if reader.view.kind == .table { filter = (filter ?? .everything).showingRows }
+    if let filter, let copy {
+      let follower = RowFollower(
+        request, reader, filter, copy: copy, keys: keys, format: format, from: offsets
+      ) { [self] in followerEnded($0) }
+      self.follower = follower
+      return follower.start()
+    }
+    var records = keys.map { RecordFilter(anyKeyOf: $0.map { Array(buffer: $0) }) }
+    if reader.view.kind == .table { records = (records ?? .everything).showingRows }
     let tail = TailRequest(
-      stream: reader.stream, shardIndex: nil, format: format, filter: filter,
-      mark: cursor(at: offsets).mark, onGap: { [self] in restart() })
+      stream: reader.stream, shardIndex: nil, format: format, filter: records,
+      mark: cursor(at: offsets).mark, onGap: { [self] in resume() })
     let follower = TailReader(tail, from: offsets, exchange, on: hub)
     self.follower = follower
     follower.start()
+  }
+
+  private func followerEnded(_ end: RowFollower.End) {
+    switch end {
+    case .gap: resume()
+    case .closed: finish(.closed)
+    case .failed(let problem): fail(problem)
+    }
   }
 
   /// Sends a new snapshot if the view's statement has been replaced.
@@ -209,7 +299,7 @@ final class LiveRows: SteppedProducer {
     guard isClosed, reader.statementNumber != statementNumber, let follower else { return }
     statementNumber = reader.statementNumber
     follower.close()
-    restart()
+    resume()
   }
 
   // MARK: The response
@@ -265,8 +355,15 @@ final class LiveRows: SteppedProducer {
     close()
     guard isStarted else { return ReadHandlers.fail(request, isEvents: format != .lines, problem) }
     guard changes[0].isRemoved, format != .lines else { return interrupt(problem, as: format) }
-    let end = cursor(at: changes.map(\.tail), isEnded: true)
-    exchange.write(BodyChunk { LiveEventEncoder.writeEnd(.deleted, at: end, into: &$0) })
+    finish(.deleted)
+  }
+
+  private func finish(_ reason: LiveEnd) {
+    // The offsets would tell a filtered reader how many changes it has not seen.
+    let end = cursor(at: changes.map { filter == nil ? $0.tail : .zero }, isEnded: true)
+    if format != .lines {
+      exchange.write(BodyChunk { LiveEventEncoder.writeEnd(reason, at: end, into: &$0) })
+    }
     exchange.finish()
   }
 

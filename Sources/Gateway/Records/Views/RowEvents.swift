@@ -20,6 +20,23 @@ package struct RowEvents {
     }
   }
 
+  /// Writes a change of a filtered read, with the cursor of the client's copy after it.
+  func write(_ row: OutputRecord, cursor: String, mark: String?, into buffer: inout ByteBuffer) {
+    guard case .events(let events) = format else {
+      row.write(cursor: cursor, into: &buffer)
+      buffer.writeStaticString("\n")
+      return
+    }
+    buffer.writeStaticString(events.prefix)
+    row.write(into: &buffer)
+    buffer.writeString("\nid: \(Self.eventID(cursor, mark: mark))\n\n")
+  }
+
+  /// - Parameter mark: The suffix that binds the ID to a ticket.
+  static func eventID(_ cursor: String, mark: String?) -> String {
+    mark.map { "\(cursor).\($0)" } ?? cursor
+  }
+
   /// Writes an event, or a line with the single member `name`.
   package func write(
     _ name: String, _ data: JSONValue, id: String? = nil, into buffer: inout ByteBuffer
@@ -37,7 +54,7 @@ package struct RowEvents {
 
 extension OutputRecord {
   /// Writes `{"key":…,"value":…}`. The value is copied as text, because parsing it would round large numbers.
-  func write(into buffer: inout ByteBuffer) {
+  func write(cursor: String? = nil, into buffer: inout ByteBuffer) {
     buffer.writeStaticString("{")
     if let key {
       buffer.writeStaticString("\"key\":")
@@ -46,6 +63,7 @@ extension OutputRecord {
     }
     buffer.writeStaticString("\"value\":")
     buffer.writeImmutableBuffer(value)
+    if let cursor { buffer.writeString(",\"cursor\":\"\(cursor)\"") }
     buffer.writeStaticString("}")
   }
 }

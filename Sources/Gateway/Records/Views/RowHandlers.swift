@@ -5,7 +5,8 @@ import QueryRuntime
 import Wire
 
 package enum RowHandlers {
-  private static let parameters = ["fresh", "live", "cursor", "event", "lastEventId", "ticket"]
+  private static let parameters =
+    ["fresh", "live", "cursor", "event", "lastEventId", "ticket"] + RowFilter.parameters
   private static let pageBytesMax = 4 << 20
 
   /// `GET /v1/views/{view}/rows`.
@@ -15,6 +16,12 @@ package enum RowHandlers {
         ["page_size", "page_token"] + parameters + ExportFormat.parameters)
       guard let format = try ExportFormat(query) else { return try list(request, query) }
       try request.rejectCrossSite()
+      guard try RowFilter(query, of: request) == nil else {
+        throw Query.invalid(
+          "format",
+          "An export has all rows, so it allows neither `where`, `select` nor a ticket with a "
+            + "condition. Read the rows in pages, or with live=ndjson.")
+      }
       for name in ["page_size", "page_token", "cursor", "event", "lastEventId"]
       where query[name] != nil {
         throw Query.invalid(
@@ -27,28 +34,52 @@ package enum RowHandlers {
   }
 
   private static func list(_ request: Request, _ query: Query) throws(Problem) {
-    if try followIfLive(request, query, keys: nil) { return }
+    let filter = try RowFilter(query, of: request)
+    if try followIfLive(request, query, keys: nil, filter: filter) { return }
     let (page, reader) = (try Page(query), try ViewReader(request))
+    let (after, fresh) = (
+      page.after.map { ByteBuffer(string: $0) }, try query.flag("fresh") ?? false
+    )
+    if let filter {
+      return FilteredPage(request, reader, filter, rowsMax: page.size, bytesMax: pageBytesMax) {
+        step, warnings in
+        // Only a page with all matching rows describes a copy from which a live read can continue.
+        let isComplete = after == nil && step.next == nil
+        let cursor = isComplete ? RowChecksum(of: step.found.rows).text : LiveRows.snapshotID
+        respond(request, with: step, as: page, cursor: cursor, of: reader, filterWarnings: warnings)
+      }.start(after: after, fresh: fresh)
+    }
     let selection = RowsRequest.Selection.page(
-      after: page.after.map { ByteBuffer(string: $0) }, rowsMax: page.size, bytesMax: pageBytesMax)
-    reader.read(RowsRequest(selection), fresh: try query.flag("fresh") ?? false) { result in
+      after: after, rowsMax: page.size, bytesMax: pageBytesMax)
+    reader.read(RowsRequest(selection), fresh: fresh) { result in
       switch result {
       case .failure(let problem): request.fail(problem)
       case .success(let found):
-        request.loop.metrics.countRead(records: found.rows.count)
-        let next = found.hasMore ? found.rows.last?.key.map { String(buffer: $0) } : nil
+        let step = RowScan.Step(found: found, next: found.hasMore ? found.rows.last?.key : nil)
         let cursor = reader.cursor(at: found.offsets).encoded()
-        var members: JSONObject = ["cursor": .string(cursor)]
-        if found.state.isStale { members["view_state"] = .string(found.state.rawValue) }
-        let warnings =
-          found.hasStoppedUpstream
-          ? found.warnings(about: reader.view) : found.upstreamWarnings(about: reader.view)
-        if !warnings.isEmpty { members["warnings"] = .texts(warnings) }
-        request.respondJSON(headers: Request.noStore + found.headers(reader)) { buffer in
-          page.write(found.rows, next: next, members: members, into: &buffer) {
-            $0.write(into: &$1)
-          }
-        }
+        respond(request, with: step, as: page, cursor: cursor, of: reader)
+      }
+    }
+  }
+
+  private static func respond(
+    _ request: Request, with step: RowScan.Step, as page: Page, cursor: String,
+    of reader: ViewReader, filterWarnings: [String] = []
+  ) {
+    let found = step.found
+    request.loop.metrics.countRead(records: found.rows.count)
+    var members: JSONObject = ["cursor": .string(cursor)]
+    if found.state.isStale { members["view_state"] = .string(found.state.rawValue) }
+    var warnings =
+      found.hasStoppedUpstream
+      ? found.warnings(about: reader.view) : found.upstreamWarnings(about: reader.view)
+    warnings += filterWarnings
+    if !warnings.isEmpty { members["warnings"] = .texts(warnings) }
+    let next = step.next.map { String(buffer: $0) }
+    request.respondJSON(headers: Request.noStore + found.headers(reader, filterWarnings)) {
+      buffer in
+      page.write(found.rows, next: next, members: members, into: &buffer) {
+        $0.write(into: &$1)
       }
     }
   }
@@ -62,21 +93,29 @@ package enum RowHandlers {
         "The key has invalid percent-encoding or is not valid UTF-8. Write a literal % as %25.",
         facts: [("name", .text(request.rawSecondParameter))])
     }
-    let keys = storedKeys(for: key)
-    if try followIfLive(request, query, keys: keys) { return }
+    let (keys, filter) = (storedKeys(for: key), try RowFilter(query, of: request))
+    if try followIfLive(request, query, keys: keys, filter: filter) { return }
     let reader = try ViewReader(request)
     func find(_ keys: ArraySlice<ByteBuffer>, fresh: Bool) {
-      reader.read(RowsRequest(.key(keys[keys.startIndex])), fresh: fresh) { result in
+      let scan = RowScan(
+        reader, keys: Array(keys.prefix(1)), filter: filter, meter: request.metered)
+      scan.read(after: nil, fresh: fresh) { result in
         switch result {
         case .failure(let problem): request.fail(problem)
-        case .success(let found):
+        case .success(let step):
+          let (found, warnings) = (step.found, scan.takeWarnings())
           guard let row = found.rows.first else {
-            if keys.count > 1 { return find(keys.dropFirst(), fresh: false) }
-            return request.fail(missingRow(key, of: reader, in: found))
+            if keys.count > 1, warnings.isEmpty { return find(keys.dropFirst(), fresh: false) }
+            return request.fail(
+              missingRow(key, of: reader, in: found, isFiltered: filter != nil, warnings))
           }
           request.loop.metrics.countRead(records: 1)
-          let cursor = (ReadHeader.cursor, reader.cursor(at: found.offsets).encoded())
-          request.respondJSON(headers: Request.noStore + [cursor] + found.headers(reader)) {
+          let text =
+            filter == nil
+            ? reader.cursor(at: found.offsets).encoded() : RowChecksum(of: [row]).text
+          let cursor = (ReadHeader.cursor, text)
+          request.respondJSON(headers: Request.noStore + [cursor] + found.headers(reader, warnings))
+          {
             $0.writeImmutableBuffer(row.value)
           }
         }
@@ -105,28 +144,33 @@ package enum RowHandlers {
     return [exact] + others.filter { $0 != exact }
   }
 
-  private static func missingRow(_ key: String, of reader: ViewReader, in rows: ViewRows) -> Problem
-  {
+  private static func missingRow(
+    _ key: String, of reader: ViewReader, in rows: ViewRows, isFiltered: Bool,
+    _ filterWarnings: [String]
+  ) -> Problem {
     let rule =
       reader.view.kind == .table
       ? "that of the row's records"
       : "the value of the GROUP BY term, or a JSON array if there are several terms or none"
     var problem = Problem(
       .rowNotFound,
-      "The \(reader.view.kind.rawValue) \"\(reader.stream.name)\" has no row with this key. "
+      "The \(reader.view.kind.rawValue) \"\(reader.stream.name)\" has no "
+        + (isFiltered ? "matching row with this key. " : "row with this key. ")
         + "The key is \(rule). To include the latest records, add ?fresh=true.",
       facts: [("view", .text(reader.stream.name)), ("key", .text(key))])
-    for warning in rows.warnings(about: reader.view) { problem.detail += " " + warning }
-    problem.headers = rows.headers(reader)
+    for warning in rows.warnings(about: reader.view) + filterWarnings {
+      problem.detail += " " + warning
+    }
+    problem.headers = rows.headers(reader, filterWarnings)
     return problem
   }
 
   // MARK: Live
 
   /// Starts a live response and returns true if the client asked for one.
-  private static func followIfLive(_ request: Request, _ query: Query, keys: [ByteBuffer]?)
-    throws(Problem) -> Bool
-  {
+  private static func followIfLive(
+    _ request: Request, _ query: Query, keys: [ByteBuffer]?, filter: RowFilter?
+  ) throws(Problem) -> Bool {
     guard let format = try liveFormat(request, query) else {
       for name in ["cursor", "event", "lastEventId"] where query[name] != nil {
         throw Query.invalid(name, "This parameter requires live=sse or live=ndjson.")
@@ -137,19 +181,18 @@ package enum RowHandlers {
       throw Query.invalid(name, "This parameter does not apply to a live read.")
     }
     var fresh = try query.flag("fresh") ?? false
-    var cursor = try query["cursor"].map { text throws(Problem) in
-      try ReadQuery.cursor(text, "cursor")
-    }
+    var start = LiveRows.Start.nothing
+    if let text = query["cursor"] { start = try Self.start(at: text, "cursor", filter) }
     if format != .lines, let last = request.head.headers["last-event-id"] ?? query["lastEventId"],
       !last.isEmpty
     {
       // The part after the dot binds the ID to a ticket.
       let id = String(last.prefix { $0 != "." })
-      cursor = id == LiveRows.snapshotID ? nil : try ReadQuery.cursor(id, "Last-Event-ID")
+      start = id == LiveRows.snapshotID ? .nothing : try Self.start(at: id, "Last-Event-ID", filter)
       // A browser gives up after an error status, which it would get if the view were paused meanwhile.
       fresh = false
     }
-    if format != .lines, cursor?.isEnded == true {
+    if format != .lines, case .offsets(let cursor) = start, cursor.isEnded {
       request.respond(204, Headers(), nil)
       return true
     }
@@ -160,14 +203,24 @@ package enum RowHandlers {
         "A table with more than \(LiveRows.shardsMax) shards has no live rows. Follow a view of it."
       )
     }
-    let rows = LiveRows(request, reader, format: format, keys: keys)
+    let rows = LiveRows(request, reader, format: format, keys: keys, filter: filter)
     do throws(Problem) {
       if !request.isHead { try request.countLive() }
-      rows.start(from: cursor, fresh: fresh)
+      rows.start(from: start, fresh: fresh)
     } catch {
       request.refuse(error)
     }
     return true
+  }
+
+  private static func start(at cursor: String, _ name: String, _ filter: RowFilter?)
+    throws(Problem) -> LiveRows.Start
+  {
+    if filter != nil {
+      if cursor == LiveRows.snapshotID { return .nothing }
+      if RowChecksum.isWellFormed(cursor) { return .checksum(cursor) }
+    }
+    return .offsets(try ReadQuery.cursor(cursor, name))
   }
 
   private static func liveFormat(_ request: Request, _ query: Query) throws(Problem) -> LiveFormat?
@@ -203,8 +256,11 @@ extension LiveFormat {
 }
 
 extension ViewRows {
-  fileprivate func headers(_ reader: ViewReader) -> [(name: String, value: String)] {
+  fileprivate func headers(_ reader: ViewReader, _ filterWarnings: [String]) -> [(
+    name: String, value: String
+  )] {
     (state.isStale ? [(ReadHeader.viewState, state.rawValue)] : [])
-      + FilterReportHeaders().fields(warnings: upstreamWarnings(about: reader.view))
+      + FilterReportHeaders().fields(
+        warnings: upstreamWarnings(about: reader.view) + filterWarnings)
   }
 }

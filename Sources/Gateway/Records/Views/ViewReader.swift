@@ -41,11 +41,16 @@ package struct ViewReader {
     }
   }
 
-  /// Replies with `ContinuousPlan.keyColumn`, or with nil if it is unknown.
-  package func findKeyColumn(then: @escaping (String?) -> Void) {
-    guard view.kind == .view else { return then(nil) }
+  /// Replies with the column that shows each `GROUP BY` term, or an empty name for a term that no column shows. The
+  /// list is empty if the columns are unknown.
+  package func findKeyColumns(then: @escaping ([String]) -> Void) {
+    guard view.kind == .view else { return then([]) }
     let confined = Confined(then, to: executor)
-    queries.summaries(of: [view], on: executor) { confined.value($0.values.first?.keyColumn) }
+    queries.summaries(of: [view], on: executor) { summaries in
+      let names = summaries.values.first?.keyColumn?.utf8.split(
+        separator: 0x1f, omittingEmptySubsequences: false)
+      confined.value((names ?? []).map { String(decoding: $0, as: UTF8.self) })
+    }
   }
 
   /// The number of the view's current statement.

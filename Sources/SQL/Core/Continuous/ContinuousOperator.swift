@@ -8,10 +8,10 @@ protocol ContinuousOperator: AnyObject {
   /// A replay can change the file between steps, so a step reads what it needs from the file. After an error, the
   /// operator is not used again.
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError)
-  /// See `AggregatePlan.keyResult`.
-  var keyResult: Int? { get }
+  /// See `AggregatePlan.keyResults`.
+  var keyResults: [Int?] { get }
 }
 
 extension ContinuousOperator {
-  var keyResult: Int? { nil }
+  var keyResults: [Int?] { [] }
 }

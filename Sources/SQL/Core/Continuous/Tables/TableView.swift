@@ -31,7 +31,7 @@ final class TableView: ContinuousOperator {
   private static let stepBytesMax = 16 << 20
   private static let timersPerStepMax = 16_384
 
-  private(set) var keyResult: Int?
+  private(set) var keyResults: [Int?] = []
   /// The number of rows that the inputs have gained since the caller last reset it.
   var addedRows = 0
   /// One for each input.
@@ -56,8 +56,8 @@ final class TableView: ContinuousOperator {
     let (join, condition): (JoinDeltas, String)
     if outline.aggregates, !outline.showsCurrentValues {
       let plan = try AggregatePlan(outline, compiled: statement.compiled)
-      (join, condition, keyResult) = (
-        try JoinDeltas(from: plan.from, of: outline), plan.condition, plan.keyResult
+      (join, condition, keyResults) = (
+        try JoinDeltas(from: plan.from, of: outline), plan.condition, plan.keyResults
       )
       sink = GroupDeltas(plan, join, of: statement, in: state)
     } else {

@@ -112,10 +112,12 @@ struct AggregatePlan {
     condition = try reader.read(view.condition, resolvingAliases: true).sql
   }
 
-  /// The position of the result that shows the only term, from whose value the row's key follows.
-  var keyResult: Int? {
-    guard termCount == 1, !isGroupedByKey else { return nil }
-    return results.firstIndex { if case .slot(0) = $0 { true } else { false } }
+  /// For each term of the row's key, the position of the result that shows it, if there is one.
+  var keyResults: [Int?] {
+    guard !isGroupedByKey else { return [] }
+    return terms.indices.map { term in
+      results.firstIndex { if case .slot(term) = $0 { true } else { false } }
+    }
   }
 
   /// The kinds of the columns of `groupTable`, given those of the input statement.

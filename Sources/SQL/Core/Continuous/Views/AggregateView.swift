@@ -95,7 +95,7 @@ final class AggregateView: ContinuousOperator {
     distinctValues = DistinctValues(in: state, store: store)
   }
 
-  var keyResult: Int? { plan.keyResult }
+  var keyResults: [Int?] { plan.keyResults }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
     defer { discardGroups() }
