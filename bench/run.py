@@ -5,7 +5,7 @@
     bench/run.sh realistic-append|sustained-keys|keyed-batch|pages|compression|append-instructions
     bench/run.sh pull|consume-sse|webhooks|webhook-scaling|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams
-    bench/run.sh connectors|database-connectors|membership|sql|nexmark|views|large-state|tables|tiering
+    bench/run.sh connectors|database-connectors|membership|sql|nexmark|views|own-rows|large-state|tables|tiering
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards|cluster-pools
     BEFORE=/old/millrace bench/run.sh baseline
     BEFORE=/old/millrace bench/run.sh change [ROW…]   Fails if a row is more than 10 % behind BEFORE
@@ -43,6 +43,8 @@ Environment variables:
     VIEW_FANOUT_APPENDS   Number of appends in its fanout part (default: 100)
     VIEW_RECOVERY_GROUPS  Number of groups in its recovery and takeover parts (default: 1000000)
     VIEW_MEMORY_GROUPS    Number of groups in its memory part (default: 10000000)
+    OWN_ROWS_CUSTOMERS    Numbers of connected customers in the own-rows benchmark (default: 10,5000)
+    OWN_ROWS_CHANGES      Number of changes in each of its runs (default: 3000)
     LARGE_STATE_GROUPS    Numbers of groups in the large-state benchmark (default: 100000,1000000,10000000)
     TABLE_PARTS          Parts of the tables benchmark to run (default: snapshot,memory,idle)
     TABLE_SNAPSHOT_ROWS  Number of rows in its snapshot part (default: 500000)
@@ -74,6 +76,7 @@ from harness import (
     machine,
     nexmark,
     outages,
+    own_rows,
     pools,
     realistic,
     settings,
@@ -90,7 +93,7 @@ from harness import (
 ALL = (workloads.ALL | realistic.ALL | compression.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL
        | databases.ALL | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | webhook_scaling.ALL
        | instructions.ALL | baseline.ALL | pools.ALL | sustained_keys.ALL | tiering.ALL | tables.ALL
-       | large_state.ALL | {"membership": membership.measure})
+       | large_state.ALL | own_rows.ALL | {"membership": membership.measure})
 
 
 def main() -> int:
