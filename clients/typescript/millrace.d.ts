@@ -22,10 +22,11 @@ export function follow<T = any>(ticket: TicketFunction, { timeoutMs, liveConnect
  * Returns a live copy of the rows that a ticket permits. It needs no token.
  * @template [T=any]
  * @param {TicketFunction} ticket
- * @param {Omit<ConnectionOptions, "retryForMs"> & {signal?: AbortSignal}} options The signal closes the view.
+ * @param {Omit<ConnectionOptions, "retryForMs"> & RowFilter & {signal?: AbortSignal}} options The filter applies in
+ *   addition to the ticket's condition. The signal closes the view.
  * @returns {LiveView<T>}
  */
-export function liveView<T = any>(ticket: TicketFunction, { signal, ...options }?: Omit<ConnectionOptions, "retryForMs"> & {
+export function liveView<T = any>(ticket: TicketFunction, { where, select, params, signal, ...options }?: Omit<ConnectionOptions, "retryForMs"> & RowFilter & {
     signal?: AbortSignal;
 }): LiveView<T>;
 /**
@@ -245,8 +246,8 @@ export class Consumer<T = any> {
  * @template [T=any]
  */
 export class LiveView<T = any> {
-    /** @param {Transport} transport @param {string} path @param {AbortSignal} [signal] */
-    constructor(transport: Transport, path: string, signal?: AbortSignal | undefined);
+    /** @param {Transport} transport @param {string} path @param {AbortSignal} [signal] @param {RowFilter} [filter] */
+    constructor(transport: Transport, path: string, signal?: AbortSignal | undefined, filter?: RowFilter | undefined);
     /**
      * Returns the current state, which is the same object until something changes.
      * @type {() => ViewSnapshot<T>}
@@ -279,7 +280,8 @@ export class LiveView<T = any> {
  */
 /**
  * @typedef {object} TicketOptions
- * @property {string} [where] For a stream, a SQL condition that restricts the holder to the matching records.
+ * @property {string} [where] A SQL condition that restricts the holder to the matching records or rows.
+ * @property {Record<string, unknown>} [params] The values for `:name` in `where`.
  * @property {string} [ttl] The time within which the ticket must first be used, such as `60s`.
  * @property {boolean} [session] Allows any number of requests within `ttl`, which can then be up to `24h`.
  * @property {string} [publicUrl] The server's URL as the browser sees it, if that differs from the client's.
@@ -287,7 +289,7 @@ export class LiveView<T = any> {
  */
 /**
  * @typedef {{stream: string} | {view: string, key?: unknown} | {sql: string, params?: SqlParameters}} TicketTarget
- *   Without the property `key`, a view's ticket permits all rows.
+ *   Without the property `key` or the option `where`, a view's ticket permits all rows.
  */
 /** A client for one server, or for several nodes of a cluster, between which it fails over. */
 export class Client {
@@ -343,10 +345,10 @@ export class Client {
      * Returns a live copy of a view's rows, or of the row with `key`.
      * @template [T=any]
      * @param {string} view
-     * @param {{key?: unknown, signal?: AbortSignal}} options
+     * @param {RowFilter & {key?: unknown, signal?: AbortSignal}} options
      * @returns {LiveView<T>}
      */
-    liveView<T_3 = any>(view: string, { key, signal, ...unknown }?: {
+    liveView<T_3 = any>(view: string, { key, where, select, params, signal, ...unknown }?: RowFilter & {
         key?: unknown;
         signal?: AbortSignal | undefined;
     }): LiveView<T_3>;
@@ -445,6 +447,20 @@ export class Client {
     }): Promise<void>;
     #private;
 }
+export type RowFilter = {
+    /**
+     * A SQL condition, such as `total > :limit`. A row that stops matching is removed.
+     */
+    where?: string | undefined;
+    /**
+     * SQL expressions, whose results replace each row.
+     */
+    select?: string | undefined;
+    /**
+     * The values for `:name` in `where` and `select`.
+     */
+    params?: Record<string, unknown> | undefined;
+};
 export type Deferred = {
     promise: Promise<any>;
     resolve: (value: any) => void;
@@ -763,9 +779,13 @@ export type SqlOptions = {
 };
 export type TicketOptions = {
     /**
-     * For a stream, a SQL condition that restricts the holder to the matching records.
+     * A SQL condition that restricts the holder to the matching records or rows.
      */
     where?: string | undefined;
+    /**
+     * The values for `:name` in `where`.
+     */
+    params?: Record<string, unknown> | undefined;
     /**
      * The time within which the ticket must first be used, such as `60s`.
      */
@@ -781,7 +801,7 @@ export type TicketOptions = {
     signal?: AbortSignal | undefined;
 };
 /**
- * Without the property `key`, a view's ticket permits all rows.
+ * Without the property `key` or the option `where`, a view's ticket permits all rows.
  */
 export type TicketTarget = {
     stream: string;

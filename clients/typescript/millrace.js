@@ -223,6 +223,22 @@ function rowsPath(view, key) {
   return `${path}/${segment(typeof key === "string" && !/^\.{0,2}$/.test(key) ? key : stringifyJson(key))}`;
 }
 
+/**
+ * @typedef {object} RowFilter
+ * @property {string} [where] A SQL condition, such as `total > :limit`. A row that stops matching is removed.
+ * @property {string} [select] SQL expressions, whose results replace each row.
+ * @property {Record<string, unknown>} [params] The values for `:name` in `where` and `select`.
+ */
+
+/**
+ * Returns the query parameters of a filter on rows.
+ * @param {RowFilter} filter
+ */
+function rowQuery({ where, select, params }) {
+  checkOptional("string", { where, select });
+  return { where, select, params: params === undefined ? undefined : stringifyJson(params) };
+}
+
 /** @type {WeakMap<AbortSignal, Set<(reason: unknown) => void>>} */
 const abortActions = new WeakMap();
 
@@ -1533,12 +1549,14 @@ export class LiveView {
   #isPublishing = false;
   #transport;
   #path;
+  #filter;
   #signal;
 
-  /** @param {Transport} transport @param {string} path @param {AbortSignal} [signal] */
-  constructor(transport, path, signal) {
+  /** @param {Transport} transport @param {string} path @param {AbortSignal} [signal] @param {RowFilter} [filter] */
+  constructor(transport, path, signal, filter = {}) {
     this.#transport = transport;
     this.#path = path;
+    this.#filter = rowQuery(filter);
     this.#signal = signal;
   }
 
@@ -1612,7 +1630,8 @@ export class LiveView {
       query: credential => {
         // A new ticket can select other rows, so it starts with a new snapshot.
         ticket = this.#path ? "" : credential;
-        return { live: "sse", lastEventId: this.#position?.ticket === ticket ? this.#position.id : undefined };
+        const lastEventId = this.#position?.ticket === ticket ? this.#position.id : undefined;
+        return { ...this.#filter, live: "sse", lastEventId };
       },
     });
     /**
@@ -1654,6 +1673,8 @@ export class LiveView {
           this.#stoppedBecause = stoppedBecause;
           for (const text of data.warnings ?? []) if (!this.#warnings.includes(text)) this.#transport.warn(text);
           this.#warnings = data.warnings ?? [];
+        } else if (name === "warning") {
+          this.#transport.warn(data.message);
         } else if (name === "ready" && incoming) {
           [this.#rows, this.#isLoaded, this.#haveRowsChanged, incoming] = [incoming, true, true, undefined];
           [this.#interruption, this.#stoppedBecause] = [undefined, stoppedBecause];
@@ -1700,11 +1721,12 @@ export class LiveView {
  * Returns a live copy of the rows that a ticket permits. It needs no token.
  * @template [T=any]
  * @param {TicketFunction} ticket
- * @param {Omit<ConnectionOptions, "retryForMs"> & {signal?: AbortSignal}} options The signal closes the view.
+ * @param {Omit<ConnectionOptions, "retryForMs"> & RowFilter & {signal?: AbortSignal}} options The filter applies in
+ *   addition to the ticket's condition. The signal closes the view.
  * @returns {LiveView<T>}
  */
-export function liveView(ticket, { signal, ...options } = {}) {
-  return new LiveView(ticketTransport(ticket, options), "", signal);
+export function liveView(ticket, { where, select, params, signal, ...options } = {}) {
+  return new LiveView(ticketTransport(ticket, options), "", signal, { where, select, params });
 }
 
 // MARK: The client
@@ -1729,7 +1751,8 @@ export function liveView(ticket, { signal, ...options } = {}) {
  */
 /**
  * @typedef {object} TicketOptions
- * @property {string} [where] For a stream, a SQL condition that restricts the holder to the matching records.
+ * @property {string} [where] A SQL condition that restricts the holder to the matching records or rows.
+ * @property {Record<string, unknown>} [params] The values for `:name` in `where`.
  * @property {string} [ttl] The time within which the ticket must first be used, such as `60s`.
  * @property {boolean} [session] Allows any number of requests within `ttl`, which can then be up to `24h`.
  * @property {string} [publicUrl] The server's URL as the browser sees it, if that differs from the client's.
@@ -1737,7 +1760,7 @@ export function liveView(ticket, { signal, ...options } = {}) {
  */
 /**
  * @typedef {{stream: string} | {view: string, key?: unknown} | {sql: string, params?: SqlParameters}} TicketTarget
- *   Without the property `key`, a view's ticket permits all rows.
+ *   Without the property `key` or the option `where`, a view's ticket permits all rows.
  */
 
 /** A client for one server, or for several nodes of a cluster, between which it fails over. */
@@ -1839,12 +1862,12 @@ export class Client {
    * Returns a live copy of a view's rows, or of the row with `key`.
    * @template [T=any]
    * @param {string} view
-   * @param {{key?: unknown, signal?: AbortSignal}} options
+   * @param {RowFilter & {key?: unknown, signal?: AbortSignal}} options
    * @returns {LiveView<T>}
    */
-  liveView(view, { key, signal, ...unknown } = {}) {
+  liveView(view, { key, where, select, params, signal, ...unknown } = {}) {
     rejectUnknown(unknown);
-    return new LiveView(this.#transport, rowsPath(view, key), signal);
+    return new LiveView(this.#transport, rowsPath(view, key), signal, { where, select, params });
   }
 
   /**
@@ -1932,7 +1955,7 @@ export class Client {
       throw new TypeError("key or where has no value. To permit all rows or records, omit the property.");
     const path = "sql" in target ? "/v1/sql" : "view" in target ? rowsPath(view, key) : recordsPath(stream);
     const base = checkedServerUrl(publicUrl);
-    return base + (await this.call("POST", "/v1/tickets", { ...settings, path, sql, params }, { signal })).url;
+    return base + (await this.call("POST", "/v1/tickets", { params, ...settings, path, sql }, { signal })).url;
   }
 
   /**

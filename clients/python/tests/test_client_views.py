@@ -88,6 +88,24 @@ def test_a_follower_equals_the_view_across_changes_resumption_and_trimming(clien
     assert until_ready(client.follow_view(name, cursor=cursor))[0] == 1
 
 
+def test_rows_are_filtered_and_a_row_that_stops_matching_is_removed(client, stream):
+    name = f"{stream}.filtered"
+    client.append_many(stream, [{"k": "a"}, {"k": "b"}, {"k": "c"}, {"k": "c"}])
+    client.create_view(name, f'SELECT k, count(*) AS n FROM "{stream}" GROUP BY k')
+    options = {"where": "n < :limit", "select": "n", "params": {"limit": 2}}
+    assert list(client.rows(name, fresh=True, page=1, **options)) == [("a", {"n": 1}), ("b", {"n": 1})]
+    events = client.follow_view(name, **options)
+    assert [next(events).kind for _ in range(4)] == ["snapshot", "row", "row", "ready"]
+    client.append_many(stream, [{"k": "c"}, {"k": "a"}])
+    removal = next(events)
+    assert (removal.key, removal.value) == ("a", None)
+    resumed = client.follow_view(name, cursor=removal.cursor, **options)
+    assert next(resumed).kind == "ready"
+    client.delete_view(name)
+    with pytest.raises(millrace.NotFound):
+        next(resumed)
+
+
 def test_reading_a_paused_view_returns_its_rows_and_warns_once(client, stream, caplog):
     name = f"{stream}.paused"
     client.append(stream, {"k": "a"})

@@ -115,7 +115,7 @@ test("mistakes that would lose or expose data throw TypeError", async () => {
     () => admin.append("unused", 1, { keys: "a" }),
     () => admin.read("unused", { filter: "a = 1" }),
     () => admin.read("..", {}),
-    () => admin.liveView("unused", { where: "a = 1" }),
+    () => admin.liveView("unused", { filter: "a = 1" }),
     () => admin.createTicket({ view: "unused", key: undefined }),
     () => admin.createTicket({ stream: "unused", key: "ada" }),
     () => admin.createTicket({ stream: "unused" }, { where: undefined }),
@@ -205,6 +205,21 @@ test("a follower sees only the records that its tickets permit, also after a ren
   assert.deepEqual([records.map(record => record.offset), tickets], [["0", "2", "3"], 2]);
   const ticket = await admin.createTicket({ sql: "SELECT :n AS n", params: { n: 7 } });
   assert.deepEqual((await (await fetch(ticket)).json()).rows, [[7]]);
+});
+
+test("a live view has only the rows that its ticket and its own filter permit", async t => {
+  const [stream, view] = await newView();
+  const put = (key, user, n) => admin.append(stream, { user, n }, { key });
+  await Promise.all([put("a", "o'hara", 1), put("b", "o'hara", 5), put("c", "bob", 5)]);
+  const ticket = () => admin.createTicket({ view }, { where: "user = :id", params: { id: "o'hara" } });
+  const filter = { where: "n > :min", select: "n", params: { min: 2 } };
+  const [own, all] = [liveView(ticket, filter), admin.liveView(view, filter)];
+  for (const one of [own, all]) t.after(one.subscribe(() => {}));
+  const rows = () => [own, all].map(one => Object.fromEntries(one.getSnapshot().rows));
+  await eventually(() => assert.deepEqual(rows(), [{ b: { n: 5 } }, { b: { n: 5 }, c: { n: 5 } }]));
+  await Promise.all([put("a", "o'hara", 3), put("b", "bob", 5), put("c", "bob", 0)]);
+  await eventually(() => assert.deepEqual(rows(), [{ a: { n: 3 } }, { a: { n: 3 }, b: { n: 5 } }]));
+  await assert.rejects(admin.createTicket({ view }, { where: "user = :id", params: { id: undefined } }), /no value/);
 });
 
 test("a streamed result is complete or throws", async t => {

@@ -560,6 +560,7 @@ class Client:
     delete_token = _waiting(AsyncClient.delete_token)
     list_token_resources = _listing(AsyncClient.list_token_resources)
     create_ticket = _waiting(AsyncClient.create_ticket)
+    create_ticket_for_view = _waiting(AsyncClient.create_ticket_for_view)
     create_ticket_for_many = _waiting(AsyncClient.create_ticket_for_many)
     create_connector = _waiting(AsyncClient.create_connector)  # type: ignore[arg-type]
     get_connector = _waiting(AsyncClient.get_connector)

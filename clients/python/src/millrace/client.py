@@ -450,30 +450,51 @@ class AsyncClient:
         row: dict[str, Any] = self._transport.loads(response.body)
         return row
 
-    async def rows(self, view: str, *, fresh: bool = False, page: int = 1000) -> AsyncIterator[views.Row]:
+    async def rows(
+        self, view: str, *, fresh: bool = False, page: int = 1000, where: str | None = None,
+        select: str | None = None, params: Mapping[str, Any] | None = None,
+    ) -> AsyncIterator[views.Row]:
         """Lists the rows in the order of their keys: `async for key, value in client.rows("spend")`.
 
-        Each `page` of rows shows the view at one moment. For all rows as of one moment, use `stream_sql`.
+        Without a filter, each `page` of rows shows the view at one moment. For all rows as of one moment, use
+        `stream_sql`.
+
+        Args:
+            where: A SQL condition, such as `total > :limit`.
+            select: SQL expressions, whose results replace each row.
+            params: The values for `:name` in `where` and `select`.
         """
         check_integer("page", page, 1, 1000)
+        row_filter = views.filter_query(where, select, params, self._dumps)
         is_first = True
-        async for document in views.pages(self._transport, f"/v1/views/{name(view)}", page=page, fresh=fresh):
-            if is_first:
+        async for document in views.pages(
+                self._transport, f"/v1/views/{name(view)}", page=page, fresh=fresh, row_filter=row_filter):
+            # Each page of a filter can report other rows.
+            if is_first or row_filter and "warnings" in document:
                 self._stale_views.report_upstream(view, document.get("warnings", []), fresh=fresh)
             is_first = False
             self._stale_views.report(view, document.get("view_state"))
             for item in document["items"]:
                 yield views.Row(item["key"], item["value"])
 
-    def follow_view(self, view: str, *, cursor: str | None = None, page: int = 1000) -> AsyncIterator[views.ViewEvent]:
+    def follow_view(
+        self, view: str, *, cursor: str | None = None, page: int = 1000, where: str | None = None,
+        select: str | None = None, params: Mapping[str, Any] | None = None,
+    ) -> AsyncIterator[views.ViewEvent]:
         """Yields the current rows and then every change, with no gap. See `ViewEvent`.
 
         With the `cursor` of an earlier event, it yields only the changes since then, or a new snapshot if they are no
         longer stored. After `ready`, it keeps retrying while servers are unreachable.
+
+        `where`, `select` and `params` are as in `rows`, and a row that stops matching is removed. The `cursor` must
+        then be that of the last event that your copy includes, and a new snapshot follows if the rows have changed.
         """
         check_text("cursor", cursor)
         check_integer("page", page, 1, 1000)
-        return views.follow(self._transport, view, f"/v1/views/{name(view)}", cursor, page)
+        path, row_filter = f"/v1/views/{name(view)}", views.filter_query(where, select, params, self._dumps)
+        if row_filter:
+            return views.follow_filtered(self._transport, view, path, cursor, row_filter)
+        return views.follow(self._transport, view, path, cursor, page)
 
     # Streams
 
@@ -538,16 +559,30 @@ class AsyncClient:
         """Lists the resources that a token created, even after the token has been revoked."""
         return self._list(f"tokens/{name(token)}/resources", {})
 
-    async def create_ticket(self, stream: str, *, ttl: str = "60s", where: str | None = None) -> str:
+    async def create_ticket(
+        self, stream: str, *, ttl: str = "60s", where: str | None = None, params: Mapping[str, Any] | None = None
+    ) -> str:
         """Returns a single-use URL with which a browser's EventSource can read the stream without a token.
 
         The EventSource that uses the URL can still reconnect automatically. With `where`, a SQL condition, it can read
-        only the records that match.
+        only the records that match. `params` has the values for `:name` in the condition.
         """
+        return await self._create_ticket(f"/v1/streams/{name(stream)}/records", ttl, where, params)
+
+    async def create_ticket_for_view(
+        self, view: str, *, ttl: str = "60s", where: str | None = None, params: Mapping[str, Any] | None = None
+    ) -> str:
+        """Like `create_ticket`, for the rows of a view or table. With `where`, the holder sees only matching rows."""
+        return await self._create_ticket(f"/v1/views/{name(view)}/rows", ttl, where, params)
+
+    async def _create_ticket(self, path: str, ttl: str, where: str | None, params: Mapping[str, Any] | None) -> str:
         check_text("where", where)
-        pinned = {} if where is None else {"where": where}
-        made = await self.call(
-            "POST", "/v1/tickets", {"path": f"/v1/streams/{name(stream)}/records", "ttl": ttl, **pinned})
+        fields: dict[str, Any] = {"path": path, "ttl": ttl}
+        if where is not None:
+            fields["where"] = where
+        if params is not None:
+            fields["params"] = dict(params)
+        made = await self.call("POST", "/v1/tickets", fields)
         return self._transport.urls[0] + str(made["url"])
 
     async def create_ticket_for_many(
@@ -555,8 +590,7 @@ class AsyncClient:
     ) -> str:
         """Like `create_ticket`, for a list of streams or a prefix."""
         path = "/v1/records?" + urllib.parse.urlencode(multistream.selection(streams, prefix))
-        made = await self.call("POST", "/v1/tickets", {"path": path, "ttl": ttl})
-        return self._transport.urls[0] + str(made["url"])
+        return await self._create_ticket(path, ttl, None, None)
 
     # Connectors, the cluster and everything else
 

@@ -2,20 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import math
+import random
 import urllib.parse
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from .errors import NotFound, Trimmed
+import aiohttp
+
+from .arguments import check_text
+from .errors import NotFound, Trimmed, problem
 from .reader import Reader
+from .records import _json
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Mapping
 
-    from .records import Record
+    from .records import Dumps, Record
     from .transport import Transport
 
 logger = logging.getLogger("millrace")
+
+SILENCE_SECONDS_MAX = 60
+"""A live response has a heartbeat every 15 seconds by default."""
 
 
 class Row(NamedTuple):
@@ -76,15 +86,29 @@ class StaleViews:
             self._upstream_warnings[view, fresh] = warnings
 
 
-async def pages(transport: Transport, path: str, *, page: int, fresh: bool) -> AsyncIterator[dict[str, Any]]:
-    query: dict[str, Any] = {"page_size": page, **({"fresh": "true"} if fresh else {})}
+def filter_query(
+    where: str | None, select: str | None, params: Mapping[str, Any] | None, dumps: Dumps | None
+) -> dict[str, str]:
+    """Returns the query parameters of a filter on rows."""
+    check_text("where", where)
+    check_text("select", select)
+    encoded = None if params is None else _json(dict(params), dumps).decode()
+    return {
+        name: text for name, text in [("where", where), ("select", select), ("params", encoded)] if text is not None}
+
+
+async def pages(
+    transport: Transport, path: str, *, page: int, fresh: bool, row_filter: Mapping[str, str] | None = None
+) -> AsyncIterator[dict[str, Any]]:
+    common: dict[str, Any] = {"page_size": page, **(row_filter or {})}
+    query = {**common, **({"fresh": "true"} if fresh else {})}
     while True:
         response = await transport.call("GET", f"{path}/rows?{urllib.parse.urlencode(query)}")
         document = transport.loads(response.body)
         yield document
         if not document["next_page_token"]:
             return
-        query = {"page_size": page, "page_token": document["next_page_token"]}
+        query = {**common, "page_token": document["next_page_token"]}
 
 
 async def is_table(transport: Transport, name: str) -> bool:
@@ -138,3 +162,57 @@ async def follow(transport: Transport, view: str, path: str, cursor: str | None,
                     yield event
         except Trimmed:
             cursor = None
+
+
+async def lines(transport: Transport, path: str, retry_for: float | None) -> AsyncIterator[dict[str, Any]]:
+    """Yields the complete lines of a live response, and `{"end": {}}` if it ends without breaking."""
+    answer = await transport.call("GET", path, timeout=SILENCE_SECONDS_MAX, retry_for=retry_for, is_streamed=True)
+    assert answer.response is not None
+    rest = bytearray()
+    try:
+        while True:
+            try:
+                data = await answer.response.content.readany()
+            except (OSError, aiohttp.ClientError, asyncio.TimeoutError):
+                return
+            if not data:
+                yield {"end": {}}
+                return
+            rest += data
+            if b"\n" in data:
+                *complete, rest = rest.split(b"\n")
+                for line in filter(None, complete):
+                    yield transport.loads(bytes(line))
+    finally:
+        answer.response.close()
+
+
+async def follow_filtered(
+    transport: Transport, view: str, path: str, cursor: str | None, row_filter: Mapping[str, str]
+) -> AsyncIterator[ViewEvent]:
+    """Only the server knows which changes remove a row from a filtered copy, so this uses its live response."""
+    stale, retry_for = StaleViews(), None
+    while True:
+        query = urllib.parse.urlencode({**row_filter, "live": "ndjson", **({"cursor": cursor} if cursor else {})})
+        async for line in lines(transport, f"{path}/rows?{query}", retry_for):
+            if "key" in line:
+                cursor = line.get("cursor")
+                yield ViewEvent("row", line["key"], line["value"], cursor)
+            elif "snapshot" in line:
+                cursor = None
+                yield ViewEvent("snapshot")
+            elif "ready" in line:
+                cursor, retry_for = line["ready"]["cursor"], math.inf
+                yield ViewEvent("ready", cursor=cursor)
+            elif "status" in line:
+                state = line["status"]["state"]
+                stale.report(view, None if state == "running" else state)
+                stale.report_upstream(view, line["status"].get("warnings", []), fresh=False)
+            elif "warning" in line:
+                logger.warning("%s", line["warning"]["message"])
+            elif "end" in line:  # The table's stream is closed.
+                return
+            # After 401, the next request may get a new token.
+            elif "problem" in line and not line["problem"]["retryable"] and line["problem"]["status"] != 401:
+                raise problem(line["problem"])
+        await asyncio.sleep(random.uniform(0.5, 1.5))
