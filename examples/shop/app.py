@@ -7,6 +7,7 @@ import json
 import pathlib
 import sys
 import time
+import urllib.parse
 
 from api import URL, post, signing_key
 
@@ -16,11 +17,16 @@ CLOCK_SKEW_SECONDS_MAX = 300
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        if self.path == "/":
+        path, _, query = self.path.partition("?")
+        if path == "/":
             self.respond(200, pathlib.Path("index.html").read_text(encoding="utf-8"), "text/html")
-        elif self.path == "/ticket":
-            # A real application checks its user's session here.
-            ticket = post("dashboard.token", "/v1/tickets", {"path": "/v1/views/revenue/rows"})
+        elif path == "/millrace.js":
+            self.respond(200, pathlib.Path("millrace.js").read_text(encoding="utf-8"), "text/javascript")
+        elif path == "/ticket":
+            # A real application takes the customer from its session, and never from the URL.
+            customer = dict(urllib.parse.parse_qsl(query)).get("customer", "ada")
+            ticket = post("dashboard.token", "/v1/tickets", {
+                "path": "/v1/views/purchases/rows", "where": "customer = :id", "params": {"id": customer}})
             self.respond(200, URL + ticket["url"])
         else:
             self.respond(404, "Not found")

@@ -24,23 +24,25 @@ def test_the_tutorial_builds_an_application_that_survives_a_crash(page, tmp_path
         step.code = "".join(exports) + step.code
         exports += own
 
-    def wait_for_table(cups):
+    def wait_for_table(text):
         cells = "[...document.querySelectorAll('td')].map(cell => cell.textContent).join(' ')"
-        page.wait(f"{cells} === 'samovar 1 180.00 kettle 2 84.00 teapot 3 75.00 cup {cups}'", PATIENCE)
+        page.wait(f"{cells} === '{text}'", PATIENCE)
 
     def check(server, ports, directory, environment):
         def logged(name):
             return {int(number) for number in re.findall(r"order (\d+)", pathlib.Path(directory, name).read_text())}
 
         url = f"http://localhost:{ports['9000']}"
-        page.open(url)
-        wait_for_table("2 12.00")
+        page.open(f"{url}/?customer=bob")
+        wait_for_table("samovar 1 180.00 teapot 1 25.00 cup 1 6.00")
+        page.open(f"{url}/?customer=ada")
+        wait_for_table("kettle 1 42.00 teapot 1 25.00 cup 1 6.00")
         server.process.kill()
         server.process.wait()
         server.start()
         server.wait_until_ready()
-        subprocess.run(["python3", "checkout.py", "9", "eve", "cup", "600"], cwd=directory, env=environment, check=True)
-        wait_for_table("3 18.00")
+        subprocess.run(["python3", "checkout.py", "9", "ada", "cup", "600"], cwd=directory, env=environment, check=True)
+        wait_for_table("kettle 1 42.00 teapot 1 25.00 cup 2 12.00")
         until(lambda: logged("worker.log") == set(range(1, 10)))
         with pytest.raises(urllib.error.HTTPError, match="401"):
             urllib.request.urlopen(f"{url}/large-orders", b'{"id":10,"customer":"eve"}', PATIENCE)
