@@ -1,8 +1,11 @@
 """`where`, `select` and tickets with a condition, on the rows of views and tables."""
 
 import base64
+import concurrent.futures
 import contextlib
 import json
+import random
+import threading
 import urllib.parse
 
 import pytest
@@ -46,6 +49,50 @@ def test_each_reader_has_exactly_its_own_rows_and_learns_no_others(fresh):
 
     with contextlib.closing(Shop(authorized(server), drawn_seed(), reader_count=16)) as shop:
         shop.run(200 if LONG else 10, restart)
+
+
+def test_snapshots_during_writes_miss_no_change(admin):
+    admin.create("busy", {"table": True, "shards": 2})
+    change(admin, "busy", [(number, {"customer": number % 3, "n": 0}) for number in range(3000)])
+    rng, is_done = random.Random(drawn_seed()), threading.Event()
+
+    def write():
+        while not is_done.wait(0.002):
+            values = [None, *({"customer": customer, "n": rng.random()} for customer in range(3))]
+            change(admin, "busy", [(rng.randrange(3000), rng.choice(values)) for _ in range(20)])
+
+    with contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor(1) as pool:
+        writer, replicas = pool.submit(write), []
+        try:
+            for condition in ["customer = :me", "customer + 0 = :me"] * 3:
+                url = admin.ticket("busy/rows", condition, me=1)
+                replicas.append(stack.enter_context(contextlib.closing(Replica(admin.target, url))))
+                while not replicas[-1].is_ready:
+                    replicas[-1].step()
+                if rng.random() < 0.3:
+                    replicas[-1].reconnect(admin.target)
+        finally:
+            is_done.set()
+        writer.result()
+        expected = {key: row for key, row in rows(admin, "busy").items() if row["customer"] == 1}
+        for replica in replicas:
+            replica.follow_until(expected)
+
+
+def test_a_read_continues_after_an_erasure_and_ends_when_its_token_is_revoked(admin):
+    change(admin, "orders", [("a", {"customer": "ada"}), ("b", {"customer": "bob"}), ("c", {"customer": "ada"})])
+    secret = admin.request("PUT", "/v1/tokens/backend", {"scopes": ["streams:read:orders"]}).json["secret"]
+    url = Authorized(admin.target, secret).ticket("orders/rows", "customer = :me", me="ada")
+    with contextlib.closing(Replica(admin.target, url + "&fresh=true")) as replica:
+        replica.follow_until({"a": {"customer": "ada"}, "c": {"customer": "ada"}})
+        change(admin, "orders", [("b", None), ("a", None)])
+        rows(admin, "orders")
+        response = admin.request("POST", "/v1/streams/orders:erase", {"key": "a"})
+        assert response.status < 300, response
+        change(admin, "orders", [("d", {"customer": "ada"})])
+        replica.follow_until({"c": {"customer": "ada"}, "d": {"customer": "ada"}})
+        assert admin.request("DELETE", "/v1/tokens/backend").status == 204
+        assert replica.events.take(1, "problem")[0]["code"] == "unauthenticated"
 
 
 def test_the_responses_to_a_ticket_do_not_depend_on_other_rows(admin):

@@ -226,6 +226,7 @@ final class RowFeed {
     guard !isClosed else { return }
     isClosed = true
     for following in followings { following?.cancel() }
+    followings = Array(repeating: nil, count: shards.count)
     feeds.feeds[ObjectIdentifier(shards[0])] = nil
   }
 
