@@ -5,17 +5,19 @@ import { h, replace, update } from "../core/dom.js";
 import { count, plural } from "../core/format.js";
 import { RawJSON, parse, stringify } from "../core/json.js";
 import { follow } from "../core/live.js";
-import { rememberQuery } from "../core/router.js";
+import { navigate, rememberQuery, withQuery } from "../core/router.js";
 import { badge, emptyState, notice, section } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
+import { form } from "../ui/form.js";
 import { cut } from "../ui/json-view.js";
 import { pageRequest } from "../ui/resource.js";
-import { warningsNotice } from "../ui/sql.js";
+import { filterFields, filterFrom, warningsNotice } from "../ui/sql.js";
 import { pager, table } from "../ui/table.js";
 import { errorState, loadingState, view } from "../ui/view.js";
 import { VIEW, pathOf } from "./model.js";
 
 /** @typedef {{key: string, cells: Map<string, unknown>}} Row */
+/** @typedef {{where: string | null, select: string | null}} Filter */
 
 const LIVE_ROWS_MAX = 5000;
 const LIVE_CHARACTERS_MAX = 16_000_000;
@@ -87,12 +89,29 @@ function rowTable(rows, sort) {
   ];
 }
 
-/** @param {string} path @param {AbortSignal} signal @param {(state: string) => void} showState */
-function pagedRows(path, signal, showState) {
+/** @param {string} path @param {Filter} filter @param {AbortSignal} signal */
+function filterForm(path, filter, signal) {
+  const fields = form({
+    submitLabel: "Apply",
+    body: h("div", { class: "expressions" }, filterFields(filter)),
+    async submit(values) {
+      const query = filterFrom(values);
+      // Reading an arbitrary key checks the expressions without a scan.
+      await call({ path: `${path}/-`, query }, signal).catch(error => {
+        if (error.problem?.code !== "row_not_found") throw error;
+      });
+      navigate(withQuery({ ...query, page_token: null }));
+    },
+  });
+  return h("details", { open: Boolean(filter.where || filter.select) }, h("summary", null, "Filter rows"), fields);
+}
+
+/** @param {string} path @param {Filter} filter @param {AbortSignal} signal @param {(state: string) => void} showState */
+function pagedRows(path, filter, signal, showState) {
   return view({
     signal,
     async load(attempt) {
-      const page = await call(pageRequest(path), attempt);
+      const page = await call(pageRequest(path, filter), attempt);
       showState(page.view_state ?? "running");
       return page;
     },
@@ -134,12 +153,16 @@ function upstreamNotice(path, signal) {
 export function rowsPanel({ name, state_rows: size }, signal, onStatus, { isTable, isPaged } = {}) {
   const noun = isTable ? "table" : "view";
   const path = pathOf(VIEW, name, "/rows");
-  const request = { path, query: { live: "sse" } };
+  const query = new URLSearchParams(location.search);
+  const filter = { where: query.get("where"), select: query.get("select") };
+  const request = { path, query: { ...filter, live: "sse" } };
   const status = h("span", { role: "status" });
   const staleness = h("div", { role: "status", hidden: true });
   const content = h("div", { class: "stack" }, loadingState());
+  const filterWarnings = h("div", { role: "status", hidden: true });
+  /** @type {Set<string>} */
+  const warnings = new Set();
   const live = childController(signal);
-  const query = new URLSearchParams(location.search);
   /** @type {Map<string, Row & {characters: number}>} */
   const rows = new Map();
   let [characters, isReady, timer] = [0, false, 0];
@@ -180,7 +203,7 @@ export function rowsPanel({ name, state_rows: size }, signal, onStatus, { isTabl
     replace(content, replacement);
   }
 
-  const showPages = () => stop(pagedRows(path, signal, showState));
+  const showPages = () => stop(pagedRows(path, filter, signal, showState));
 
   /** @param {string} event @param {any} data */
   function onEvent(event, data) {
@@ -189,6 +212,10 @@ export function rowsPanel({ name, state_rows: size }, signal, onStatus, { isTabl
       showState(data.state);
       onStatus();
       return;
+    }
+    if (event === "warning") {
+      filterWarnings.hidden = false;
+      update(filterWarnings, warningsNotice([...warnings.add(data.message)]));
     }
     if (event === "ready") isReady = true;
     if (event === "snapshot") {
@@ -208,12 +235,13 @@ export function rowsPanel({ name, state_rows: size }, signal, onStatus, { isTabl
     if (!timer) timer = setTimeout(draw, event === "ready" ? 0 : REDRAW_MS);
   }
 
-  if (isPaged || Number(size) > LIVE_ROWS_MAX) showPages();
+  if (isPaged || (Number(size) > LIVE_ROWS_MAX && !filter.where)) showPages();
   else
     follow(request, live.signal, {
       onEvent,
       onState: state => replace(status, state === "live" ? badge("Live", "good") : badge("Reconnecting", "warn")),
     }).catch(error => live.signal.aborted || stop(errorState(error)));
   const heading = { title: "Rows", actions: [status, curlButton(request)] };
-  return { node: section(heading, staleness, !isTable && upstreamNotice(path, signal), content), showState };
+  const notices = [staleness, !isTable && upstreamNotice(path, signal), filterWarnings];
+  return { node: section(heading, filterForm(path, filter, signal), notices, content), showState };
 }

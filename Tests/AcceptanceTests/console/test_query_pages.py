@@ -54,6 +54,22 @@ def test_a_view_is_previewed_created_followed_and_deleted(console, server):
     assert server.get("/v1/views/page-spend").status == 404
 
 
+def test_the_rows_of_a_view_are_filtered_live(console, server, stream, name):
+    query_api.append(server, stream, [{"user": "ada"}, {"user": "bob"}, {"user": "bob"}])
+    query_api.create(server, "views", name, f'SELECT user, count(*) AS n FROM "{stream}" GROUP BY user')
+    console.open(server, f"/console/views/{name}")
+    expect(console.rows("Rows")).to_have_count(2)
+    console.page.get_by_text("Filter rows").click()
+    console.fill({"Where (SQL)": "n > 1"})
+    console.click("Apply")
+    expect(console.rows("Rows")).to_have_count(1)
+    query_api.append(server, stream, [{"user": "ada"}])
+    expect(console.rows("Rows")).to_have_count(2)
+    console.fill({"Where (SQL)": "n >"})
+    console.click("Apply")
+    expect(console.page.get_by_label("Where (SQL)")).to_have_attribute("aria-invalid", "true")
+
+
 def test_live_rows_and_sql_results_say_that_a_view_has_stopped(console, server, stream, name):
     query_api.append(server, stream, [{"user": "ada"}])
     query_api.create(server, "views", name, f'SELECT user, count(*) AS n FROM "{stream}" GROUP BY user')
