@@ -65,6 +65,7 @@ def test_the_rows_of_a_view_are_filtered_live(console, server, stream, name):
     expect(console.rows("Rows")).to_have_count(1)
     query_api.append(server, stream, [{"user": "ada"}])
     expect(console.rows("Rows")).to_have_count(2)
+    console.screenshot("view-filter")
     console.fill({"Where (SQL)": "n >"})
     console.click("Apply")
     expect(console.page.get_by_label("Where (SQL)")).to_have_attribute("aria-invalid", "true")

@@ -1,4 +1,4 @@
-// Tracks the rows that a filtered reader has, so that it is told only about changes to those or to matching rows.
+// Tracks the rows that a filtered reader has, so that it receives only changes to those or to matching rows.
 import GatewayCore
 import NIOCore
 import Synchronization
