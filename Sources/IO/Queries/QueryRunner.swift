@@ -239,7 +239,8 @@ package final class QueryRunner {
     if let run, let progress = run.progress {
       show(progress, run.size, run.plan, warnings: run.warnings)
       status.planner = run.planner
-      status.keyColumn = run.hasStepped || query.statementNumber == 0 ? run.plan?.keyColumn : nil
+      let isCurrent = run.hasStepped || query.statementNumber == 0
+      status.keyColumns = isCurrent ? run.plan?.keyColumns ?? [] : []
       if !isStepping { (retries, setback) = (0, nil) }
     } else if case .loaded(let progress, let opening) = standby?.phase {
       show(progress, opening.size, opening.plan, warnings: opening.plan.warnings)

@@ -50,8 +50,8 @@ package struct QueryStatus: Sendable {
   var position: InputPosition?
   /// The planner as of the last commit on this node.
   var planner: StepPlanner?
-  /// See `ContinuousPlan.keyColumn`. Nil until the rows are known to belong to the current statement.
-  var keyColumn: String?
+  /// See `ContinuousPlan.keyColumns`. Empty until the rows are known to belong to the current statement.
+  var keyColumns: [String] = []
   /// What the statement has seen since it started on this node.
   var fields = FieldObservations()
   /// The plan's warnings, and the latest skip and rejection.
@@ -91,7 +91,7 @@ package struct QuerySummary: Sendable {
   package var state: QueryStatus.State
   package var isLoading: Bool
   var stateBytes: Int
-  package var keyColumn: String?
+  package var keyColumns: [String] = []
   /// Set on request, once the query knows its position and has the rows of the views that it reads.
   var position: UpstreamPosition?
 }

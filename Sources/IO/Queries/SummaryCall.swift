@@ -28,7 +28,9 @@ struct SummaryCall {
       document["\(incarnation)"] = [
         "state": .string(summary.state.rawValue), "loading": .bool(summary.isLoading),
         "state_bytes": .int(summary.stateBytes),
-        "key_column": summary.keyColumn.map(JSONValue.string) ?? .null,
+        // Version 0.3.0 sends and reads only this member, which names the column of a sole term.
+        "key_column": summary.keyColumns.count == 1 ? .string(summary.keyColumns[0]) : .null,
+        "key_columns": .array(summary.keyColumns.map(JSONValue.string)),
         "position": summary.position?.document ?? .null,
       ]
     }
@@ -44,7 +46,8 @@ struct SummaryCall {
       summaries[incarnation] = QuerySummary(
         state: state, isLoading: value["loading"] == true,
         stateBytes: Int(value["state_bytes"]?.asInteger ?? 0),
-        keyColumn: value["key_column"]?.asString,
+        keyColumns: value["key_columns"]?.asTexts ?? value["key_column"]?.asString.map { [$0] }
+          ?? [],
         position: value["position"].flatMap { $0.isNull ? nil : UpstreamPosition($0) })
     }
     return summaries

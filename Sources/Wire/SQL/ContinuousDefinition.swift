@@ -181,8 +181,9 @@ package struct ContinuousPlan: Sendable, Equatable {
   package var usesPanes = false
   package var sharesDistinctValues = false
   package var hasTopList = false
-  /// The result column of a view that shows its only `GROUP BY` term.
-  package var keyColumn: String?
+  /// For each `GROUP BY` term of a view, the result column that shows it, or an empty name. The list is empty if no
+  /// column shows the first term.
+  package var keyColumns: [String] = []
   package var warnings: [String] = []
   /// The statements that maintain a view, in the order in which they run. It is empty if the view's own statement is
   /// maintained as it stands, which is all that releases without stages can do.

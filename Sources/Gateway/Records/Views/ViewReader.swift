@@ -47,9 +47,7 @@ package struct ViewReader {
     guard view.kind == .view else { return then([]) }
     let confined = Confined(then, to: executor)
     queries.summaries(of: [view], on: executor) { summaries in
-      let names = summaries.values.first?.keyColumn?.utf8.split(
-        separator: 0x1f, omittingEmptySubsequences: false)
-      confined.value((names ?? []).map { String(decoding: $0, as: UTF8.self) })
+      confined.value(summaries.values.first?.keyColumns ?? [])
     }
   }
 

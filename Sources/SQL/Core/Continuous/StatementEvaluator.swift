@@ -26,11 +26,8 @@ package final class StatementEvaluator: StepEvaluator {
     plan.usesPanes = eventTime?.usesPanes == true
     plan.sharesDistinctValues = (evaluator as? AggregateView)?.sharesDistinctEntries == true
     plan.hasTopList = outline?.order.isEmpty == false
-    // The columns of several terms are joined with U+001F, which `ViewReader.findKeyColumns` splits.
     let keyColumns = evaluator.keyResults.map { result in result.map { plan.columns[$0] } ?? "" }
-    if keyColumns.first?.isEmpty == false, !keyColumns.contains(where: { $0.utf8.contains(0x1f) }) {
-      plan.keyColumn = keyColumns.joined(separator: "\u{1f}")
-    }
+    if keyColumns.first?.isEmpty == false { plan.keyColumns = keyColumns }
     self.plan = plan
   }
 

@@ -41,7 +41,7 @@ package final class ContinuousEngine {
   {
     var plan = current
     plan.inputs += replacement?.inputs ?? []
-    if replacement != nil { plan.keyColumn = nil }
+    if replacement != nil { plan.keyColumns = [] }
     return plan
   }
 

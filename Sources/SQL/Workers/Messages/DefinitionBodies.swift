@@ -160,7 +160,7 @@ extension ContinuousPlan: MessageStruct {
     code(&usesPanes)
     code(&sharesDistinctValues)
     code(&hasTopList)
-    code(&keyColumn)
+    code(&keyColumns)
     code(&warnings)
     code(&stages)
     code(&readsClock)

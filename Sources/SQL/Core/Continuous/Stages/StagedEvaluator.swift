@@ -60,7 +60,7 @@ package final class StagedEvaluator: StepEvaluator {
     }
     plan.readsClock = stagePlan.readsClock
     plan.hasTopList = stages.last?.evaluator.plan.hasTopList == true
-    plan.keyColumn = stages.last?.evaluator.plan.keyColumn
+    plan.keyColumns = stages.last?.evaluator.plan.keyColumns ?? []
     plan.warnings += warnings + stagePlan.storedStreams.ordered().map(Self.warning(aboutStoring:))
     self.plan = plan
     var texts = ByteBuffer()
