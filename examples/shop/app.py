@@ -21,7 +21,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if path == "/":
             self.respond(200, pathlib.Path("index.html").read_text(encoding="utf-8"), "text/html")
         elif path == "/millrace.js":
-            self.respond(200, pathlib.Path("millrace.js").read_text(encoding="utf-8"), "text/javascript")
+            self.send_response(307)
+            self.send_header("Location", URL + path)
+            self.end_headers()
         elif path == "/ticket":
             # A real application takes the customer from its session, and never from the URL.
             customer = dict(urllib.parse.parse_qsl(query)).get("customer", "ada")
