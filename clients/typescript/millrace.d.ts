@@ -876,6 +876,8 @@ declare class Transport {
      * @param {RequestPlan} plan
      */
     stream(plan: RequestPlan): Promise<Exchange>;
+    /** Makes the next request call the token or ticket function again. */
+    discardCredential(): void;
     #private;
 }
 /** One attempt of a request. It must be closed. */

@@ -520,12 +520,22 @@ function checkedToken(token) {
   return text;
 }
 
+/** The result of a ticket function is not a ticket. The message contains no secret. */
+class InvalidTicket extends TypeError {
+  /** @param {string} message @param {number} [status] */
+  constructor(message, status) {
+    super(message);
+    this.isRefusal = status === 401 || status === 403;
+  }
+}
+
 /** @param {unknown} ticket */
 async function checkedTicket(ticket) {
-  if (ticket instanceof Response && !ticket.ok) throw new Error(`The response has the status ${ticket.status}.`);
+  if (ticket instanceof Response && !ticket.ok)
+    throw new InvalidTicket(`The response has the status ${ticket.status}.`, ticket.status);
   const text = ticket instanceof Response ? await ticket.text() : ticket;
   if (typeof text !== "string" || !/^\s*(https?:\/)?\/\S*[?&]ticket=\S+\s*$/.test(text))
-    throw new TypeError("The result must be the URL of a ticket, or a response with that URL as its body.");
+    throw new InvalidTicket("The result must be the URL of a ticket, or a response with that URL as its body.");
   return new URL(text, globalThis.location?.href).href;
 }
 
@@ -686,6 +696,11 @@ class Transport {
     }
   }
 
+  /** Makes the next request call the token or ticket function again. */
+  discardCredential() {
+    this.#credential = undefined;
+  }
+
   async #fetchCredential() {
     const source = this.#source;
     if (typeof source === "string") return source;
@@ -695,8 +710,9 @@ class Transport {
     try {
       return await abortable((async () => check(await source()))(), [timeout.signal, this.closing.signal]);
     } catch (cause) {
-      // The message of `cause` may contain a secret.
-      const message = `The ${this.#isTicket ? "ticket" : "token"} function failed or returned an invalid value.`;
+      // The message of any other `cause` may contain a secret.
+      const reason = cause instanceof InvalidTicket ? ` ${cause.message}` : "";
+      const message = `The ${this.#isTicket ? "ticket" : "token"} function failed or returned an invalid value.${reason}`;
       throw new CredentialError("token_unavailable", message, { cause });
     } finally {
       clearTimeout(timer);
@@ -1583,10 +1599,20 @@ export class LiveView {
         if (this.#subscribers.size || !this.#running) return;
         this.#running.abort();
         this.#running = undefined;
+        // Another user may have signed in before the next subscription.
+        if (!this.#path) this.#discardTicketAndRows();
         this.#interrupt({ message: "The view has no subscribers." });
       });
     };
   };
+
+  #discardTicketAndRows() {
+    this.#transport.discardCredential();
+    this.#position = undefined;
+    if (!this.#isLoaded) return;
+    [this.#rows, this.#isLoaded, this.#haveRowsChanged] = [new Map(), false, true];
+    if (!this.#subscribers.size) this.#snapshot = { rows: new Map(), status: "loading" };
+  }
 
   /** @param {AbortController} running */
   async #run(running) {
@@ -1600,9 +1626,10 @@ export class LiveView {
       let isFinal = false;
       try {
         error = await this.#receive(signal);
-        isFinal = error instanceof NotFound;
+        isFinal = error instanceof NotFound || (error instanceof Problem && error.status === 422);
       } catch (/** @type {any} */ cause) {
         error = cause;
+        if (cause?.cause instanceof InvalidTicket && cause.cause.isRefusal) this.#discardTicketAndRows();
         isFinal = !isTemporary(cause) && !(cause instanceof Unauthenticated && this.#transport.canRenew);
       }
       if (!error || signal.aborted) continue;
@@ -1951,7 +1978,7 @@ export class Client {
     if (!["stream", "view", "key,view", "sql", "params,sql"].includes(Object.keys(target).sort().join()))
       throw new TypeError("The target must be {stream}, {view}, {view, key} or {sql, params}.");
     // A missing user ID must not result in a ticket for the data of all users.
-    if (("key" in target && key === undefined) || ("where" in settings && !settings.where))
+    if (("key" in target && (key === undefined || key === null)) || ("where" in settings && !settings.where))
       throw new TypeError("key or where has no value. To permit all rows or records, omit the property.");
     const path = "sql" in target ? "/v1/sql" : "view" in target ? rowsPath(view, key) : recordsPath(stream);
     const base = checkedServerUrl(publicUrl);

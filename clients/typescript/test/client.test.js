@@ -222,6 +222,30 @@ test("a live view has only the rows that its ticket and its own filter permit", 
   await assert.rejects(admin.createTicket({ view }, { where: "user = :id", params: { id: undefined } }), /no value/);
 });
 
+test("a live view drops its rows when its user signs out, and shows those of the next user", async t => {
+  const [stream, view] = await newView();
+  for (const key of ["ada", "bob"]) await admin.append(stream, { user: key }, { key });
+  const name = `backend-${view}`;
+  const backend = new Client(url, { token: await newToken(name, `streams:read:${view}`) });
+  let user = "ada";
+  const copy = liveView(() => user
+    ? backend.createTicket({ view }, { where: "user = :user", params: { user } })
+    : new Response("", { status: 401 }), quiet);
+  const shows = (...keys) => eventually(() => assert.deepEqual([...copy.getSnapshot().rows.keys()], keys));
+  const unsubscribe = copy.subscribe(() => {});
+  t.after(unsubscribe);
+  await shows("ada");
+  unsubscribe();
+  await shows();
+  user = "bob";
+  t.after(copy.subscribe(() => {}));
+  await shows("bob");
+  user = "";
+  await admin.call("DELETE", `/v1/tokens/${name}`);
+  await shows();
+  assert.match(copy.getSnapshot().message, /status 401/);
+});
+
 test("a streamed result is complete or throws", async t => {
   const statement = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 30000) SELECT i FROM n";
   assert.deepEqual((await collect(admin.streamSql(statement))).at(-1), { i: 30_000 });
@@ -348,12 +372,12 @@ test("a live view reports a pause and a deletion, and is connected only while it
   assert.match(copy.getSnapshot().message, /paused/);
 
   unsubscribe();
-  await eventually(() => assert.match(copy.getSnapshot().message, /no subscribers/));
+  await reaches("loading", 0);
   await admin.append(stream, { n: 2 }, { key: "b" });
   await admin.call("POST", `/v1/views/${view}:resume`);
   t.after(copy.subscribe(() => {}));
   await reaches("live", 2);
-  assert.equal(tickets, 1);
+  assert.equal(tickets, 2);
 
   await admin.call("DELETE", `/v1/views/${view}`);
   await reaches("failed", 2);
