@@ -151,7 +151,8 @@ package final class QueryPlacement: Sendable {
     let status = status(of: query) ?? QueryStatus()
     return QuerySummary(
       state: status.state, isLoading: status.isLoading, stateBytes: query.stateSize.bytes,
-      keyColumns: status.keyColumns, position: withPosition ? position(of: query, status) : nil)
+      keyColumns: status.keyColumns, columns: status.columns,
+      position: withPosition ? position(of: query, status) : nil)
   }
 
   private func position(of query: ContinuousQuery, _ status: QueryStatus) -> UpstreamPosition? {

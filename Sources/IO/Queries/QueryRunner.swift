@@ -241,6 +241,7 @@ package final class QueryRunner {
       status.planner = run.planner
       let isCurrent = run.hasStepped || query.statementNumber == 0
       status.keyColumns = isCurrent ? run.plan?.keyColumns ?? [] : []
+      status.columns = isCurrent ? run.plan?.columns ?? [] : []
       if !isStepping { (retries, setback) = (0, nil) }
     } else if case .loaded(let progress, let opening) = standby?.phase {
       show(progress, opening.size, opening.plan, warnings: opening.plan.warnings)

@@ -52,6 +52,8 @@ package struct QueryStatus: Sendable {
   var planner: StepPlanner?
   /// See `ContinuousPlan.keyColumns`. Empty until the rows are known to belong to the current statement.
   var keyColumns: [String] = []
+  /// See `ContinuousPlan.columns`. Empty under the same condition.
+  var columns: [String] = []
   /// What the statement has seen since it started on this node.
   var fields = FieldObservations()
   /// The plan's warnings, and the latest skip and rejection.
@@ -92,6 +94,7 @@ package struct QuerySummary: Sendable {
   package var isLoading: Bool
   var stateBytes: Int
   package var keyColumns: [String] = []
+  package var columns: [String] = []
   /// Set on request, once the query knows its position and has the rows of the views that it reads.
   var position: UpstreamPosition?
 }

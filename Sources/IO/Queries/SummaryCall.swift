@@ -31,6 +31,7 @@ struct SummaryCall {
         // Version 0.3.0 sends and reads only this member, which names the column of a sole term.
         "key_column": summary.keyColumns.count == 1 ? .string(summary.keyColumns[0]) : .null,
         "key_columns": .array(summary.keyColumns.map(JSONValue.string)),
+        "columns": .array(summary.columns.map(JSONValue.string)),
         "position": summary.position?.document ?? .null,
       ]
     }
@@ -48,6 +49,7 @@ struct SummaryCall {
         stateBytes: Int(value["state_bytes"]?.asInteger ?? 0),
         keyColumns: value["key_columns"]?.asTexts ?? value["key_column"]?.asString.map { [$0] }
           ?? [],
+        columns: value["columns"]?.asTexts ?? [],
         position: value["position"].flatMap { $0.isNull ? nil : UpstreamPosition($0) })
     }
     return summaries

@@ -107,7 +107,7 @@ package final class CompiledStatement {
     StatementRewriter(
       sql ?? String(decoding: schema.text.rewritten, as: UTF8.self), columns: columns,
       declaredColumns: declaredColumns, declared: parameterKinds.merging(columnKinds) { $1 },
-      isAdHoc: isAdHoc, on: connection)
+      isAdHoc: isAdHoc, isPinned: text.clause == .pinned, on: connection)
   }
 
   /// Applies the rules of `StatementRewriter`, which leave `text` and the layout of a view's state as they are.

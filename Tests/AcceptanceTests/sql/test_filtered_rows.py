@@ -236,6 +236,33 @@ def test_mistakes_in_a_filter_are_reported(admin):
         assert response.json["pointer"] == pointer, response
 
 
+def read_with_ticket(admin, path, where, **params):
+    url = admin.request("POST", "/v1/tickets", {"path": path, "where": where, "params": params}).json["url"]
+    return admin.get(url).json
+
+
+def test_a_ticket_warns_about_a_column_that_its_view_lacks(admin):
+    change(admin, "orders", [("a", {"customer": "ada"})])
+    for name, columns, expected in ("renamed", "customer AS buyer", (0, 1)), ("whole", "*", (1, 0)):
+        create(admin, "views", name, f"SELECT {columns} FROM orders")
+        assert keys(admin, name) == ["a"]
+        page = read_with_ticket(admin, f"/v1/views/{name}/rows", "customer = :id", id="ada")
+        warnings = [warning for warning in page.get("warnings", []) if "the column customer" in warning]
+        assert (len(page["items"]), len(warnings)) == expected, page
+
+
+def test_a_ticket_distinguishes_ids_that_are_spellings_of_one_date(admin):
+    ids = ["1001-2-3", "1001-02-03", "1001/2/3", "1001-02-03T00:00:00Z"]
+    change(admin, "orders", [(number, {"customer": one}) for number, one in enumerate(ids)])
+    assert len(keys(admin, "orders")) == len(ids)
+    for one in ids:
+        for where in "customer = :id", "customer IN (:id, '')", "customer IS :id", "customer = coalesce(absent, :id)":
+            page = read_with_ticket(admin, "/v1/views/orders/rows", where, id=one)
+            assert [item["value"]["customer"] for item in page["items"]] == [one], where
+            page = read_with_ticket(admin, "/v1/streams/orders/records", where, id=one)
+            assert [record["value"]["customer"] for record in page["records"]] == [one], where
+
+
 def test_the_command_line_filters_rows_and_creates_tickets(admin, tmp_path):
     change(admin, "orders", [(number, {"customer": number % 2, "n": number}) for number in range(2100)])
     cli = Cli(tmp_path, admin.target, MILLRACE_TOKEN=admin.secret)

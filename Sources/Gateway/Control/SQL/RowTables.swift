@@ -53,7 +53,7 @@ final class ViewTable: RowTable {
     guard scan.key == nil, !scan.equalFields.isEmpty, positions[scan.id] == nil else {
       return read(selection, for: scan, reply: reply)
     }
-    reader.findKeyColumns { [self] columns in
+    reader.findColumns { [self] columns, _ in
       guard let (_, key) = zip(scan.equalFields, scan.groupKeys).first(where: { [$0.0] == columns })
       else {
         return read(selection, for: scan, reply: reply)

@@ -29,6 +29,7 @@ final class RowScan {
   private var nextRowsMax: Int
   private var fields = FieldObservations()
   private var failures: [RowFilter.Failure] = []
+  private var ticketWarnings: [String] = []
 
   /// - Parameter keys: The only keys to read, or nil for all.
   init(_ reader: ViewReader, keys: [ByteBuffer]?, filter: RowFilter?, meter: MeteredExchange?) {
@@ -59,14 +60,16 @@ final class RowScan {
   ///   known which fields never occur.
   func takeWarnings(upTo last: ByteBuffer? = nil) -> [String] {
     let covered = failures.filter { last?.precedes($0.key) != true }
-    return filter?.takeUnsent(covered.map(\.warning) + (last == nil ? fields.warnings : [])) ?? []
+    let warnings = ticketWarnings + covered.map(\.warning) + (last == nil ? fields.warnings : [])
+    return filter?.takeUnsent(warnings) ?? []
   }
 
   /// Runs before each step until it succeeds, because the key columns are unknown while a view is loading.
   private func narrow(to equalities: FilterEqualities, then proceed: @escaping () -> Void) {
     guard ranges == nil, !equalities.isEmpty else { return proceed() }
-    reader.findKeyColumns { [self] columns in
-      ranges = RowKeyRange.ranges(for: equalities, columns: columns)
+    reader.findColumns { [self] keyColumns, columns in
+      ranges = RowKeyRange.ranges(for: equalities, columns: keyColumns)
+      ticketWarnings = filter?.ticketWarnings(forViewWith: columns) ?? []
       proceed()
     }
   }

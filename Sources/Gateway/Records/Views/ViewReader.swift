@@ -41,13 +41,13 @@ package struct ViewReader {
     }
   }
 
-  /// Replies with the column that shows each `GROUP BY` term, or an empty name for a term that no column shows. The
-  /// list is empty if the columns are unknown.
-  package func findKeyColumns(then: @escaping ([String]) -> Void) {
-    guard view.kind == .view else { return then([]) }
+  /// Replies with `ContinuousPlan.keyColumns` and `columns`. The lists are empty if the columns are unknown.
+  package func findColumns(then: @escaping (_ keys: [String], _ all: [String]) -> Void) {
+    guard view.kind == .view else { return then([], []) }
     let confined = Confined(then, to: executor)
     queries.summaries(of: [view], on: executor) { summaries in
-      confined.value(summaries.values.first?.keyColumns ?? [])
+      let summary = summaries.values.first
+      confined.value(summary?.keyColumns ?? [], summary?.columns ?? [])
     }
   }
 

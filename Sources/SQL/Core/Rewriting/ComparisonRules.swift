@@ -55,7 +55,7 @@ extension StatementRewriter {
     let items = names.origin(ofResult: 0, of: query)
     if let item = items.expression, isTimeEquality(subject, item) {
       collate(subject)
-    } else if kinds[items] == .unknown || kinds[items] == .timeText {
+    } else if !isPinned, kinds[items] == .unknown || kinds[items] == .timeText {
       collate(subject, isQuiet: true)
     }
     check(names.origin(of: subject), against: items)
@@ -132,7 +132,7 @@ extension StatementRewriter {
     } else if !isOrdered, !isCollated, operands.allSatisfy({ kinds[$0] == .unknown }) {
       if joinsSources(operands) {
         for other in others { checkFields(origin, names.origin(of: other), areJoined: true) }
-      } else {
+      } else if !isPinned {
         collate(subject, isQuiet: true)
       }
     }
@@ -143,7 +143,7 @@ extension StatementRewriter {
   /// Whether one side is known to be a time, which the other may spell differently. A join on two fields stays
   /// exact, so that it can use their index.
   func isTimeEquality(_ left: Expression, _ right: Expression) -> Bool {
-    guard kinds[left] == .timeText || kinds[right] == .timeText, mayBeTimeText(left),
+    guard !isPinned, kinds[left] == .timeText || kinds[right] == .timeText, mayBeTimeText(left),
       mayBeTimeText(right)
     else { return false }
     return ![left, right].allSatisfy { names.origin(of: $0).expression?.name == "date" }

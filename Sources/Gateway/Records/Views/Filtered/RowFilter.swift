@@ -234,6 +234,20 @@ package final class RowFilter {
     }
   }
 
+  /// Reports the columns that the ticket's condition compares and the view lacks. This depends on no row.
+  func ticketWarnings(forViewWith columns: [String]) -> [String] {
+    guard let pinned, !columns.isEmpty, !columns.contains(where: { $0.hasSuffix("*") }) else {
+      return []
+    }
+    var warnings: [String] = []
+    for case .member(let path) in pinned.equalities.keys where !columns.contains(path[0]) {
+      warnings.append(
+        "No row matches, because the ticket's condition uses the column \(path[0]), which the view "
+          + "does not have. Correct the condition where the ticket is created.")
+    }
+    return warnings.ordered()
+  }
+
   /// Removes the cause from an error of a view, which can quote any of its input, if the client holds a ticket.
   func redacting(_ problem: Problem) -> Problem {
     guard isPinned, problem.errorCode != .viewNotFound else { return problem }
