@@ -712,8 +712,8 @@ class Transport {
     } catch (cause) {
       // The message of any other `cause` may contain a secret.
       const reason = cause instanceof InvalidTicket ? ` ${cause.message}` : "";
-      const message = `The ${this.#isTicket ? "ticket" : "token"} function failed or returned an invalid value.${reason}`;
-      throw new CredentialError("token_unavailable", message, { cause });
+      const message = `The ${this.#isTicket ? "ticket" : "token"} function failed or returned an invalid value.`;
+      throw new CredentialError("token_unavailable", message + reason, { cause });
     } finally {
       clearTimeout(timer);
     }
