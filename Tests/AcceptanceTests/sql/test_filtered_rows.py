@@ -238,7 +238,9 @@ def test_mistakes_in_a_filter_are_reported(admin):
 
 def read_with_ticket(admin, path, where, **params):
     url = admin.request("POST", "/v1/tickets", {"path": path, "where": where, "params": params}).json["url"]
-    return admin.get(url).json
+    response = admin.target.get(url)
+    assert response.status == 200, response
+    return response.json
 
 
 def test_a_ticket_warns_about_a_column_that_its_view_lacks(admin):
