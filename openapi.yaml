@@ -1509,7 +1509,9 @@ paths:
         - name: params
           in: query
           description: The values of named parameters (`:name`) as a JSON object, or of positional ones (`?`) as a JSON array.
-          schema: { type: string }
+          # openapi-python-client confuses a parameter of this name with its own variable, and then sends a wrong value
+          # in every request. It omits a parameter that has `content`, unless that is defined under `components`.
+          content: { text/plain: { schema: { type: string } } }
         - $ref: "#/components/parameters/resultFormat"
         - $ref: "#/components/parameters/escapeFormulas"
         - $ref: "#/components/parameters/fresh"
@@ -2026,7 +2028,13 @@ paths:
           schema: { type: boolean }
         - $ref: "#/components/parameters/rowCondition"
         - $ref: "#/components/parameters/rowProjection"
-        - $ref: "#/components/parameters/rowParameters"
+        - name: params
+          in: query
+          description: |
+            The values of the parameters in `where` and `select`, as a JSON object such as `{"id":"ada"}` for `:id`. A
+            value is text, a number, a boolean or null, or an array of these for `IN (:name)`.
+          # See the comment on the parameter `params` of /v1/sql.
+          content: { text/plain: { schema: { type: string } } }
       responses:
         "200":
           description: A page of rows, or a live response.
@@ -2104,7 +2112,13 @@ paths:
         - $ref: "#/components/parameters/ticket"
         - $ref: "#/components/parameters/rowCondition"
         - $ref: "#/components/parameters/rowProjection"
-        - $ref: "#/components/parameters/rowParameters"
+        - name: params
+          in: query
+          description: |
+            The values of the parameters in `where` and `select`, as a JSON object such as `{"id":"ada"}` for `:id`. A
+            value is text, a number, a boolean or null, or an array of these for `IN (:name)`.
+          # See the comment on the parameter `params` of /v1/sql.
+          content: { text/plain: { schema: { type: string } } }
       responses:
         "200":
           description: The row, or a live response.
@@ -5090,13 +5104,6 @@ components:
       in: query
       description: Replace each row with a JSON object of these SQL expressions, such as `id, total * 2 AS twice`. The key remains.
       schema: { type: string, minLength: 1 }
-    rowParameters:
-      name: params
-      in: query
-      description: |
-        The values of the parameters in `where` and `select`, as a JSON object such as `{"id":"ada"}` for `:id`. A value
-        is text, a number, a boolean or null, or an array of these for `IN (:name)`.
-      schema: { type: string }
     until:
       name: until
       in: query

@@ -58,9 +58,10 @@ export class Description {
           method: method.toUpperCase(),
           path,
           definition,
-          parameters: [...(item.parameters ?? []), ...(definition.parameters ?? [])].map(parameter =>
-            this.follow(parameter),
-          ),
+          parameters: [...(item.parameters ?? []), ...(definition.parameters ?? [])].map(reference => {
+            const parameter = this.follow(reference);
+            return { schema: parameter.content?.["text/plain"].schema, ...parameter };
+          }),
           body: this.follow(definition.requestBody),
           responses: Object.entries(definition.responses)
             .filter(([, response]) => response.$ref !== "#/components/responses/Problem")
