@@ -47,7 +47,7 @@ deps-ci: ## Also install the browser, the linters and the other tools of `make t
 	@scripts/deps.sh ci
 
 build: deps ## Build the release binary, .build/release/millrace
-	@[ -x $(MILLRACE) ] || echo "Building Millrace and its dependencies. The first build takes about 11 minutes on two cores."
+	@[ -x $(MILLRACE) ] || echo "Building Millrace and its dependencies. The first build takes about 13 minutes on two cores."
 	$(RELEASE) --product millrace
 
 build-dev: deps ## Build the unoptimized development binary, .build/dev/bin/millrace
