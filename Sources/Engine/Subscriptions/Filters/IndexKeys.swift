@@ -65,28 +65,14 @@ extension IndexedField {
       guard record.contentType == nil else {
         return record.value.contains(UInt8(ascii: "{")) ? .unknown : .other
       }
-      return Self.content(at: path, in: record.value)
-    }
-  }
-
-  private static func content(at path: [String], in document: UnsafeRawBufferPointer) -> Content {
-    var json = document
-    for name in path {
-      // SQL follows a path into a string that contains JSON.
-      if json.first(where: { $0 > 32 }) == UInt8(ascii: "\"") { return .unknown }
-      guard let range = JSONScanner.locate(JSONPointer(tokens: [name]), in: json) else {
-        return .other
+      switch ComparedMember(at: path, in: record.value) {
+      case .string(let json): return .value(IndexedValue(text: JSONScanner.unescaped(json)))
+      case .boolean(let flag): return .value(IndexedValue(number: flag ? 1 : 0))
+      case .number(let text):
+        return Double(text).map { .value(IndexedValue(number: $0)) } ?? .unknown
+      case .other: return .other
+      case .unknown: return .unknown
       }
-      json = UnsafeRawBufferPointer(rebasing: json[range])
-    }
-    switch Unicode.Scalar(json[0]) {
-    case "\"": return .value(IndexedValue(text: JSONScanner.unescaped(json)))
-    case "t": return .value(IndexedValue(number: 1))
-    case "f": return .value(IndexedValue(number: 0))
-    case "n", "{", "[": return .other
-    default:
-      return Double(String(decoding: json, as: UTF8.self)).map { .value(IndexedValue(number: $0)) }
-        ?? .unknown
     }
   }
 }

@@ -1,5 +1,6 @@
 // Decides without a worker whether a row matches a condition, as far as the condition's equalities allow.
 import NIOCore
+import SubscriptionRuntime
 import Wire
 
 struct RowCondition {
@@ -50,24 +51,14 @@ enum RowField {
   }
 
   private static func member(_ path: [String], in document: UnsafeRawBufferPointer) -> RowField {
-    var json = document
-    for name in path {
-      // SQL follows a path into a string that contains JSON.
-      if json.first(where: { $0 > 32 }) == UInt8(ascii: "\"") { return .unknown }
-      guard let range = JSONScanner.locate(JSONPointer(tokens: [name]), in: json) else {
-        return .other
-      }
-      json = UnsafeRawBufferPointer(rebasing: json[range])
-    }
-    switch Unicode.Scalar(json[0]) {
-    case "\"":
+    switch ComparedMember(at: path, in: document) {
+    case .string(let json):
       let isPlain = JSONScanner.plainContent(of: json) != nil
       return .constant(.text(JSONScanner.unescaped(json)), isExact: isPlain)
-    case "t": return .constant(.integer(1), isExact: false)
-    case "f": return .constant(.integer(0), isExact: false)
-    case "n", "{", "[": return .other
-    default:
-      let text = String(decoding: json, as: UTF8.self)
+    case .boolean(let flag): return .constant(.integer(flag ? 1 : 0), isExact: false)
+    case .other: return .other
+    case .unknown: return .unknown
+    case .number(let text):
       if let integer = Int64(text) { return .constant(.integer(integer), isExact: true) }
       guard let real = Double(text), abs(real) < 0x1p53 else { return .unknown }
       return Int64(exactly: real).map { .constant(.integer($0), isExact: false) } ?? .other
