@@ -2090,7 +2090,8 @@ paths:
           A view over tables without aggregates uses the key of the record, or in a join a JSON array of the keys.
 
           Text that is empty or looks like JSON has a quoted key, so that the groups `5` and `"5"` differ, unless the term
-          is `_key`. A request for `5` finds `"5"` if there is no row `5`. Request `.` and `..` in quotes.
+          is `_key`. A request for `5` finds `"5"` if there is no row `5`, and a live read follows both. The key of a
+          table's row must match exactly. Request `.` and `..` in quotes.
         schema: { type: string, minLength: 1 }
         example: u1
     get:

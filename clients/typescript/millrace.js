@@ -1980,6 +1980,9 @@ export class Client {
     // A missing user ID must not result in a ticket for the data of all users.
     if (("key" in target && (key === undefined || key === null)) || ("where" in settings && !settings.where))
       throw new TypeError("key or where has no value. To permit all rows or records, omit the property.");
+    // A user could choose such a name to get the row of another user, or that of the records without one.
+    if (typeof key === "string" && (key.startsWith('"') || key === "null"))
+      throw new TypeError(`The key ${key} can name the row of another value. Pass it as a parameter of where instead.`);
     const path = "sql" in target ? "/v1/sql" : "view" in target ? rowsPath(view, key) : recordsPath(stream);
     const base = checkedServerUrl(publicUrl);
     return base + (await this.call("POST", "/v1/tickets", { params, ...settings, path, sql }, { signal })).url;

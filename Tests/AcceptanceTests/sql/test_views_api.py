@@ -82,6 +82,15 @@ def test_every_kind_of_group_has_a_key_that_finds_its_row(server, stream, name):
     assert server.get(row_path(name, "absent")).json["code"] == "row_not_found"
 
 
+def test_the_key_of_a_table_names_no_row_with_a_quoted_key(server, name):
+    server.create(name, {"table": True})
+    append(server, name, [{"id": '"7"'}], key="id")
+    assert server.get(row_path(name, "7") + "?fresh=true").json["code"] == "row_not_found"
+    with contextlib.closing(Replica(server, row_path(name, "7") + "?live=sse")) as replica:
+        append(server, name, [{"id": '"7"'}, {"id": "7"}], key="id")
+        replica.follow_until({"7": {"id": "7"}})
+
+
 def test_fresh_rows_of_a_paused_view_are_an_error_and_resume_catches_up(server, stream, view):
     append(server, stream, [order("u1")])
     before = rows(server, view)

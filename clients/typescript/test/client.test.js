@@ -117,6 +117,8 @@ test("mistakes that would lose or expose data throw TypeError", async () => {
     () => admin.read("..", {}),
     () => admin.liveView("unused", { filter: "a = 1" }),
     () => admin.createTicket({ view: "unused", key: undefined }),
+    () => admin.createTicket({ view: "unused", key: '"7"' }),
+    () => admin.createTicket({ view: "unused", key: "null" }),
     () => admin.createTicket({ stream: "unused", key: "ada" }),
     () => admin.createTicket({ stream: "unused" }, { where: undefined }),
     () => admin.call("GET", "v1/streams"),
@@ -382,6 +384,20 @@ test("a live view reports a pause and a deletion, and is connected only while it
   await admin.call("DELETE", `/v1/views/${view}`);
   await reaches("failed", 2);
   assert.ok(copy.getSnapshot().error instanceof millrace.NotFound);
+});
+
+test("a live view that exceeds a limit fails instead of reconnecting", async t => {
+  let requests = 0;
+  const problem = { status: 422, code: "sql_limit_exceeded", detail: "There are too many rows." };
+  const limited = await listen(t, createServer((_, response) => {
+    requests++;
+    response.writeHead(200, { "content-type": "text/event-stream", "request-id": "1" });
+    response.end(`event: snapshot\ndata: {}\n\nevent: problem\ndata: ${JSON.stringify(problem)}\n\n`);
+  }));
+  const copy = liveView(async () => `${limited}/v1/views/large/rows?ticket=t`, quiet);
+  t.after(copy.subscribe(() => {}));
+  await eventually(() => assert.equal(copy.getSnapshot().status, "failed"));
+  assert.deepEqual([copy.getSnapshot().error.code, requests], [problem.code, 1]);
 });
 
 test("a live view follows a table, and passes on its warnings", async t => {

@@ -97,7 +97,8 @@ package enum RowHandlers {
         "The key has invalid percent-encoding or is not valid UTF-8. Write a literal % as %25.",
         facts: [("name", .text(request.rawSecondParameter))])
     }
-    let (keys, filter) = (storedKeys(for: key), try RowFilter(query, of: request))
+    let isTable = request.engine.stream(named: try request.name())?.table != nil
+    let (keys, filter) = (storedKeys(for: key, isTable: isTable), try RowFilter(query, of: request))
     if try followIfLive(request, query, keys: keys, filter: filter) { return }
     let reader = try ViewReader(request)
     func find(_ keys: ArraySlice<ByteBuffer>, fresh: Bool) {
@@ -131,15 +132,15 @@ package enum RowHandlers {
   /// Returns the keys that `text` can mean, in order of preference.
   ///
   /// A view quotes a text key that looks like JSON, to keep the groups `5` and `"5"` apart, but a client that asks for
-  /// `5` wants whichever exists.
-  private static func storedKeys(for text: String) -> [ByteBuffer] {
+  /// `5` wants whichever exists. A table stores its keys unchanged, so there `"5"` is the key of an unrelated row.
+  private static func storedKeys(for text: String, isTable: Bool) -> [ByteBuffer] {
     // URLs cannot have these path segments, so clients quote them.
     if text == "\".\"" || text == "\"..\"" {
       return [ByteBuffer(string: text.filter { $0 == "." })]
     }
     let exact = ByteBuffer(string: text)
     let isJSON = exact.withUnsafeReadableBytes { (try? JSONScanner.value($0)) != nil }
-    guard isJSON else { return [exact] }
+    guard isJSON, !isTable else { return [exact] }
     // JSON encoders differ in their spaces and escapes.
     let compact = (try? JSONValue.parse(text)).flatMap { $0.asArray == nil ? nil : $0.text() }
     let others = [compact, JSONValue.string(text).text()].compactMap {
