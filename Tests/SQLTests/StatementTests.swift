@@ -189,7 +189,7 @@ import Wire
     ])
     #expect(
       try host.query("SELECT a, _value, _key, _headers->>'h', _headers, _shard, _time FROM s")
-        == #"[null,"{\"a\":1}","k","v",{"h":"v"},0,0] [null,"/wA=",null,null,{},0,0]"#)
+        == #"[1,"{\"a\":1}","k","v",{"h":"v"},0,0] [null,"/wA=",null,null,{},0,0]"#)
     #expect(host.warnings.contains { $0.contains("base64") })
   }
 

@@ -58,6 +58,9 @@ package final class CompiledFilter {
 }
 
 extension SQLText {
+  /// The name of the table that holds the records of a filter.
+  static let filterTable = "_record"
+
   /// Wraps one expression of a filter in a statement, and rejects what a filter cannot contain.
   init(filter expression: String, in clause: SQLError.Clause) throws(SQLError) {
     guard expression.utf8.count <= CompiledFilter.textBytesMax else {
@@ -70,9 +73,11 @@ extension SQLText {
     self =
       clause == .projection
       ? SQLText(
-        expression, in: clause, prefix: "SELECT _record._offset, ", suffix: "\nFROM _record")
+        expression, in: clause, prefix: "SELECT \(Self.filterTable)._offset, ",
+        suffix: "\nFROM \(Self.filterTable)")
       : SQLText(
-        expression, in: clause, prefix: "SELECT _offset FROM _record WHERE (", suffix: "\n)")
+        expression, in: clause, prefix: "SELECT _offset FROM \(Self.filterTable) WHERE (",
+        suffix: "\n)")
     try checkTokens()
     try checkIsFilter()
   }

@@ -212,6 +212,7 @@ package final class CompiledStatement {
             + "all digits, select _value->'\(name)'.")
       }
     }
+    if !plan.fields.isEmpty { observations.notes.formUnion(plan.notesAboutRecordsWithoutFields) }
     for (name, slot) in zip(plan.hiddenNames, plan.scanner.pointee.slots[plan.fields.count...])
     where !slot.types.isEmpty {
       observations.notes.insert(

@@ -129,7 +129,11 @@ final class FieldSearch {
           switch outcome {
           case .frames(let chunk):
             chunk.forEachRecord(from: unread.lowerBound) { record in
-              if record.contentType == nil { examine(record.value) }
+              if record.contentType == nil {
+                examine(record.value)
+              } else if let extent = try? JSONScanner.recordExtent(record.value) {
+                examine(UnsafeRawBufferPointer(rebasing: record.value[extent.range]))
+              }
               return scan.found.count < names.count
             }
             (end, bytes) = (chunk.end, chunk.byteCount)

@@ -115,7 +115,7 @@ final class PerRecordOperator: ContinuousOperator {
     time(
       of: RecordRow(
         value: output.value(at: mark), offset: 0, timeMilliseconds: step.nowMilliseconds, shard: 0,
-        isJSON: true))
+        form: .json))
   }
 
   private func time(of row: RecordRow) -> Int64? {

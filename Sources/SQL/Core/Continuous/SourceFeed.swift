@@ -14,7 +14,7 @@ final class SourceFeed: TableSource, RowSupply {
 
   init(includesHeaders: Bool) {
     self.includesHeaders = includesHeaders
-    show(RecordRow(value: .empty, offset: 0, timeMilliseconds: 0, shard: 0, isJSON: false))
+    show(RecordRow(value: .empty, offset: 0, timeMilliseconds: 0, shard: 0, form: .opaque))
   }
 
   /// Becomes the source of the statement's first table.

@@ -33,6 +33,8 @@ struct FieldScanner {
   private(set) var records = 0
   /// For each slot whose field has not occurred, a similar name that has.
   private(set) var similarNames: [Int: String] = [:]
+  /// Whether a record had no fields because it was opaque, or because it was a JSON array.
+  private(set) var hasMet = (opaque: false, array: false)
   /// One bit for each name's length modulo 64, which rejects most other members without a comparison.
   private let lengths: UInt64
   private var shape = RecordShape()
@@ -56,6 +58,12 @@ struct FieldScanner {
   }
 
   /// Sets each slot's value. The whole record is scanned, because the last of repeated names counts.
+  @inline(always)
+  mutating func scan(_ row: RecordRow) {
+    if row.form == .opaque, !row.value.isEmpty { hasMet.opaque = true }
+    scan(row.document)
+  }
+
   mutating func scan(_ json: RawBytes) {
     let slots = slots
     for index in slots.indices { slots[index].value = .empty }
@@ -77,7 +85,10 @@ struct FieldScanner {
       return slots.indices.first { slots[$0].name.hasSameBytes(as: name) }
     }
     for index in slots.indices { slots[index].value = .empty }
-    guard var members = JSONMembers(object: json) else { return false }
+    guard var members = JSONMembers(object: json) else {
+      if json.first == UInt8(ascii: "[") { hasMet.array = true }
+      return false
+    }
     while let member = members.next() {
       let index = member.nameHasEscapes ? member.withName(slot) : slot(named: member.rawName)
       if let index { slots[index].value = member.value }
@@ -91,7 +102,7 @@ struct FieldScanner {
   }
 
   mutating func resetObservations() {
-    records = 0
+    (records, hasMet) = (0, (false, false))
     if !similarNames.isEmpty { similarNames = [:] }
     for index in slots.indices { (slots[index].types, slots[index].hasReadText) = ([], false) }
   }

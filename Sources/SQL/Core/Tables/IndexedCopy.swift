@@ -127,7 +127,7 @@ final class IndexedCopy: RowSupply {
         value: bytes(0), key: sqlite3_column_type(lookup, 1) == SQLITE_NULL ? nil : bytes(1),
         headers: bytes(2), offset: sqlite3_column_int64(lookup, 3),
         timeMilliseconds: sqlite3_column_int64(lookup, 4), shard: sqlite3_column_int(lookup, 5),
-        isJSON: sqlite3_column_int(lookup, 6) != 0))
+        form: RecordRow.Form(rawValue: UInt8(sqlite3_column_int(lookup, 6))) ?? .opaque))
     return UnsafeBufferPointer(start: row, count: 1)
   }
 
@@ -148,7 +148,7 @@ final class IndexedCopy: RowSupply {
     var reduced = ByteBuffer()
     while case let rows = try records.nextRows(), !rows.isEmpty {
       for row in rows {
-        plan.scanner.pointee.scan(row.isJSON ? row.value : .empty)
+        plan.scanner.pointee.scan(row)
         var status = SQLITE_OK
         func bind(_ value: SQLValue, _ position: Int) {
           status = max(status, value.bind(to: insert, at: position))
@@ -164,7 +164,9 @@ final class IndexedCopy: RowSupply {
         bind(.integer(row.offset), 4)
         bind(.integer(row.timeMilliseconds), 5)
         bind(.integer(Int64(row.shard)), 6)
-        bind(.boolean(row.isJSON), 7)
+        bind(
+          .integer(Int64(plan.usesWholeValue ? row.form.rawValue : RecordRow.Form.json.rawValue)), 7
+        )
         if let position = position?() {
           bind(.blob(position), 8)
           if let insertKeys {

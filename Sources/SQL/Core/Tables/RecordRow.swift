@@ -4,6 +4,14 @@ import Wire
 
 /// The bytes are borrowed from a batch or from a temporary copy.
 struct RecordRow {
+  enum Form: UInt8 {
+    case json
+    /// A record with another content type whose bytes are a JSON object. Browsers label JSON as `text/plain`. The
+    /// object has no line breaks, but there can be whitespace around it.
+    case objectText
+    case opaque
+  }
+
   var value: RawBytes
   var key: RawBytes?
   /// A JSON object.
@@ -11,7 +19,19 @@ struct RecordRow {
   var offset: Int64
   var timeMilliseconds: Int64
   var shard: Int32
-  var isJSON: Bool
+  var form: Form
+
+  var isJSON: Bool { form == .json }
+
+  /// The JSON whose members are the record's fields. It is empty for an opaque record.
+  @inline(always)
+  var document: RawBytes { isJSON ? value : form == .opaque ? .empty : trimmedValue }
+
+  @inline(never)
+  private var trimmedValue: RawBytes {
+    let start = value.firstIndex { $0 > 32 } ?? 0
+    return value.part(from: start, to: value.lastIndex { $0 > 32 }.map { $0 + 1 } ?? start)
+  }
 
   var streamOffset: Offset { Offset(UInt64(truncatingIfNeeded: offset)) }
 
@@ -33,6 +53,8 @@ final class RowBuffer {
   /// Keeps the bytes of `rows` alive.
   private var chunk: FrameChunk?
   private var headers = ByteBuffer()
+  /// Copies of the values that had line breaks within their object.
+  private var flattened: [ByteBuffer] = []
 
   deinit { storage.deallocate() }
 
@@ -46,20 +68,39 @@ final class RowBuffer {
     }
     chunk = batch.chunk
     let (storage, shard) = (storage, Int32(batch.shard))
-    var count = 0
+    var (count, hasOtherTypes) = (0, false)
     batch.chunk.forEachRecord(from: start) { record in
       guard record.offset.rawValue < end.rawValue, count < storage.count else { return false }
       storage[count] = RecordRow(
         value: record.value, key: record.key,
         offset: Int64(truncatingIfNeeded: record.offset.rawValue),
         timeMilliseconds: record.timestamp.milliseconds, shard: shard,
-        isJSON: record.contentType == nil)
+        form: record.contentType == nil ? .json : .opaque)
+      if record.contentType != nil { hasOtherTypes = true }
       count &+= 1
       return true
     }
     rows = UnsafeMutableBufferPointer(rebasing: storage[..<count])
+    if hasOtherTypes { findObjects() }
     if includingHeaders { loadHeaders(of: batch) }
     return end
+  }
+
+  @inline(never)
+  private func findObjects() {
+    flattened = []
+    for index in rows.indices where !rows[index].isJSON {
+      let value = rows[index].value
+      guard value.first(where: { $0 > 32 }) == UInt8(ascii: "{"),
+        let extent = try? JSONScanner.recordExtent(value)
+      else { continue }
+      rows[index].form = .objectText
+      // Results copy nested values unchanged, and must stay on one line.
+      guard extent.hasLineBreaks else { continue }
+      let copy = JSONScanner.flattened(value)
+      rows[index].value = copy.rawBytes
+      flattened.append(copy)
+    }
   }
 
   private func loadHeaders(of batch: ScanBatch) {

@@ -162,7 +162,7 @@ private struct RecordCursor {
     let slot = slotOfField[field]
     guard slot >= 0 else { return SQLITE_INTERNAL }
     if !isScanned {
-      scanner.pointee.scan(row.pointee.isJSON ? row.pointee.value : .empty)
+      scanner.pointee.scan(row.pointee)
       isScanned = true
     }
     let json = scanner.pointee.slots[slot].value
@@ -183,7 +183,7 @@ private struct RecordCursor {
   private static func setResult(of context: OpaquePointer?, metadata column: Int, of row: RecordRow)
   {
     switch TableColumns.Metadata(rawValue: column) {
-    case nil where row.isJSON: SQLValue.json(row.value).setResult(of: context)
+    case nil where row.form != .opaque: SQLValue.json(row.document).setResult(of: context)
     case nil, .value: row.withValue { $0.setResult(of: context) }
     case .key: row.key.map(SQLValue.text)?.setResult(of: context)
     case .time: sqlite3_result_int64(context, row.timeMilliseconds)

@@ -108,6 +108,20 @@ final class ScanPlan {
       ? types : types.subtracting(.text)
   }
 
+  /// Warnings about the scanned records whose content no field can show.
+  var notesAboutRecordsWithoutFields: [String] {
+    let hasMet = scanner.pointee.hasMet
+    guard hasMet.opaque || hasMet.array else { return [] }
+    let subject = "Some records" + (stream == SQLText.filterTable ? "" : " of \(stream)")
+    let opaque =
+      "\(subject) are not JSON objects, so all their fields are NULL. The column _value has their "
+      + "text or bytes."
+    let array =
+      "\(subject) are JSON arrays, so all their fields are NULL. Append a batch with split=true "
+      + "to store each element as a record."
+    return (hasMet.opaque ? [opaque] : []) + (hasMet.array ? [array] : [])
+  }
+
   deinit {
     slotOfField.deallocate()
     scanner.pointee.free()

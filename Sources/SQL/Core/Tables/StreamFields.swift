@@ -39,7 +39,7 @@ final class StreamFields: FieldPresence {
     defer { searches[stream] = search }
     while search.scanner.slots[slot].types.isEmpty, let rows = try search.records?.nextRows() {
       if rows.isEmpty { search.records = nil }
-      for row in rows { search.scanner.scan(row.isJSON ? row.value : .empty) }
+      for row in rows { search.scanner.scan(row) }
     }
     return search.scanner.records == 0 ? nil : !search.scanner.slots[slot].types.isEmpty
   }

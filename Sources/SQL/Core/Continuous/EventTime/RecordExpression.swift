@@ -64,7 +64,7 @@ final class RecordExpression {
     switch method {
     case .appendTime: return body(.integer(row.timeMilliseconds))
     case .field:
-      scanner?.scan(row.isJSON ? row.value : .empty)
+      scanner?.scan(row)
       return SQLValue.decoding(json: scanner?.slots[0].value ?? .empty, body)
     case .statement(let statement, let feed):
       feed.show(row)

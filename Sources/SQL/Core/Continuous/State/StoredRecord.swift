@@ -22,7 +22,9 @@ struct StateRecord {
   }
 
   func write(_ row: RecordRow, into buffer: inout ByteBuffer) {
-    let flags: UInt8 = (row.isJSON ? 1 : 0) | (row.key == nil ? 0 : 2) | (keepsHeaders ? 4 : 0)
+    // The members that are kept of an object form a JSON record.
+    let form: UInt8 = row.form == .opaque ? 0 : row.isJSON || fields != nil ? 1 : 8
+    let flags: UInt8 = form | (row.key == nil ? 0 : 2) | (keepsHeaders ? 4 : 0)
     buffer.writeInteger(flags)
     buffer.writeSigned(Int64(row.shard))
     buffer.writeSigned(row.offset)
@@ -33,7 +35,7 @@ struct StateRecord {
       buffer.writeBytes(row.value)
       return
     }
-    buffer.writeObject(row.isJSON ? row.value : RawBytes(literal: "{}")) { name in
+    buffer.writeObject(row.form == .opaque ? RawBytes(literal: "{}") : row.document) { name in
       fields.contains { $0.withUnsafeBytes(name.hasSameBytes) } ? .keep : .remove
     }
   }
@@ -45,7 +47,8 @@ struct StateRecord {
     let (shard, offset, time) = (decoder.signed(), decoder.signed(), decoder.signed())
     var row = RecordRow(
       value: .empty, key: flags & 2 == 0 ? nil : decoder.sized(), offset: offset,
-      timeMilliseconds: time, shard: Int32(truncatingIfNeeded: shard), isJSON: flags & 1 != 0)
+      timeMilliseconds: time, shard: Int32(truncatingIfNeeded: shard),
+      form: flags & 1 != 0 ? .json : flags & 8 != 0 ? .objectText : .opaque)
     if flags & 4 != 0 { row.headers = decoder.sized() }
     row.value = decoder.rest
     return row
@@ -95,7 +98,7 @@ struct RecordHash {
     case .shard: add(.integer(Int64(row.shard)))
     case .offset: add(.integer(row.offset))
     default:
-      let json = row.isJSON ? JSONMembers.value(named: name, in: row.value) : nil
+      let json = JSONMembers.value(named: name, in: row.document)
       SQLValue.decoding(json: json ?? .empty) { add($0) }
     }
   }
