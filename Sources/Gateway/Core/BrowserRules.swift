@@ -16,11 +16,18 @@ package struct BrowserRules: Sendable {
 
   package init(_ configuration: GatewayConfiguration) {
     let entries = configuration.allowedOrigins
-    origins = Set(entries.filter { !$0.contains("*") }.map { $0.lowercased() })
+    origins = Set(entries.filter { !$0.contains("*") }.map(Self.asBrowsersSend))
     patterns = entries.compactMap { try? OriginPattern($0) }
     anyOrigin = entries.contains("*")
     hasCORS = !entries.isEmpty
     loopbackHostsOnly = configuration.loopbackHostsOnly
+  }
+
+  /// Browsers send an origin in lower case, and without the scheme's default port.
+  private static func asBrowsersSend(_ origin: String) -> String {
+    let origin = origin.lowercased()
+    let port = origin.hasPrefix("https://") ? ":443" : origin.hasPrefix("http://") ? ":80" : ""
+    return origin.hasSuffix(port) ? String(origin.dropLast(port.count)) : origin
   }
 
   /// - Parameter allowsAnyHost: Skips the Host check. Safe when clients must authenticate, which a web page cannot do
