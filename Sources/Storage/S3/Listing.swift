@@ -3,14 +3,23 @@ import NIOCore
 import StorageCore
 import Wire
 
+protocol PagedListing: Sendable {
+  static var action: S3Request.Action { get }
+  /// The query of the next request, or nil once the listing is complete.
+  var nextQuery: [String: String]? { get }
+  /// Adds the response to `nextQuery`. A failure changes nothing, so the request can be retried.
+  mutating func add(_ body: ByteBuffer) -> Result<Void, S3Failure>
+}
+
 /// The first request uses version 2. A service that knows only version 1 ignores that and responds without a token, so
 /// the listing then continues by marker.
 ///
 /// Invariant: each name appears once, although some services repeat the marker's entry on the next page.
-struct Listing: Sendable {
+struct Listing: PagedListing {
+  static let action = S3Request.Action.list
+
   private(set) var objects: [ListedObject] = []
   private(set) var folders: [String] = []
-  /// The query of the next request, or nil once the listing is complete.
   private(set) var nextQuery: [String: String]?
 
   private let root: String
@@ -20,7 +29,7 @@ struct Listing: Sendable {
   private var positions: Set<ListingPosition> = []
 
   /// A page normally has 1,000 objects.
-  private static let pagesMax = 10_000
+  static let pagesMax = 10_000
 
   /// Lists the keys that start with `root + prefix`. The resulting names are relative to `root`.
   init(root: String, prefix: String, delimiter: String?) {
@@ -30,7 +39,6 @@ struct Listing: Sendable {
     nextQuery = query(at: nil)
   }
 
-  /// Adds the response to `nextQuery`. A failure changes nothing, so the request can be retried.
   mutating func add(_ body: ByteBuffer) -> Result<Void, S3Failure> {
     guard let page = ListingPage(body, prefix: root + prefix) else {
       return .failure(.invalid("the response is not a complete listing"))

@@ -42,6 +42,10 @@ final class RequestQueue: Sendable {
   private let state: Mutex<State>
 
   private static let waitingMax = 4096
+  /// Whether a response has shown that the bucket has or had versioning.
+  let hasSeenVersion = Atomic(false)
+
+  private static let versionHeader = "x-amz-version-id"
   private static let transferTimeMax = Duration.seconds(900)
   private static let backoff = Backoff(from: .milliseconds(100), upTo: .seconds(2))
   private static let overloaded = S3Failure(
@@ -60,7 +64,9 @@ final class RequestQueue: Sendable {
     settings.requestsMax = limits.connections
     settings.answerBytesMax = 1 << 30
     settings.isForObjects = true
-    settings.keptHeaders = ["content-range", "content-type", "date", "etag", "x-amz-bucket-region"]
+    settings.keptHeaders = [
+      "content-range", "content-type", "date", "etag", "x-amz-bucket-region", Self.versionHeader,
+    ]
     http = OutboundClient(settings, trust: trust)
     thread = ThreadExecutor(name: name)
     var seeds = SystemRandomNumberGenerator()
@@ -144,6 +150,9 @@ final class RequestQueue: Sendable {
       switch result {
       case .failure(let failure): retry(job, after: diagnosis.failure(of: failure))
       case .success(let response):
+        if response.headers[Self.versionHeader] != nil {
+          hasSeenVersion.store(true, ordering: .relaxed)
+        }
         guard let failure = diagnosis.failure(of: response) ?? job.accept(response) else {
           return releaseConnection()
         }

@@ -1,4 +1,5 @@
-// Implements `ObjectStore` with the S3 operations PutObject, GetObject, DeleteObject and ListObjects.
+// Implements `ObjectStore` with the S3 operations PutObject, GetObject, DeleteObject, ListObjects and
+// ListObjectVersions.
 import HTTPTransport
 import NIOCore
 import StorageCore
@@ -71,9 +72,23 @@ package final class S3Client: ObjectStore {
   }
 
   package func delete(_ name: String, on executor: any Executor, reply: @escaping Reply<Void>) {
-    let finish = deliver("delete from", name, on: executor, reply)
+    delete(
+      S3Request(action: .delete, name: name), deliver("delete from", name, on: executor, reply))
+  }
+
+  package func delete(
+    _ version: ObjectVersion, on executor: any Executor, reply: @escaping Reply<Void>
+  ) {
+    delete(
+      S3Request(action: .deleteVersion, name: version.name, query: ["versionId": version.id]),
+      deliver("delete old object versions from", version.name, on: executor, reply))
+  }
+
+  private func delete(
+    _ request: S3Request, _ finish: @escaping @Sendable (Result<Void, S3Failure>) -> Void
+  ) {
     writes.send(
-      S3Request(action: .delete, name: name),
+      request,
       decode: { response -> Result<Void, S3Failure> in
         response.body.readableBytes == 0
           ? .success(()) : .failure(.invalid("the response does not confirm the deletion"))
@@ -84,23 +99,42 @@ package final class S3Client: ObjectStore {
     _ prefix: String, on executor: any Executor, reply: @escaping Reply<[ListedObject]>
   ) {
     let finish = deliver("list", prefix, on: executor, reply)
-    complete(PendingListing(url, prefix, delimiter: nil)) { finish($0.map(\.objects)) }
+    complete(PendingListing(Listing(root: url.prefix, prefix: prefix, delimiter: nil))) {
+      finish($0.map(\.objects))
+    }
   }
 
   /// Replies with the distinct first components of all names, without listing the objects.
   package func listFolders(on executor: any Executor, reply: @escaping Reply<[String]>) {
     let finish = deliver("list", "", on: executor, reply)
-    complete(PendingListing(url, "", delimiter: "/")) { finish($0.map(\.folders)) }
+    complete(PendingListing(Listing(root: url.prefix, prefix: "", delimiter: "/"))) {
+      finish($0.map(\.folders))
+    }
   }
 
-  private func complete(
-    _ pending: PendingListing, reply: @escaping @Sendable (Result<Listing, S3Failure>) -> Void
+  /// A refusal counts as an empty listing unless the bucket has shown versions, so other buckets need no permission.
+  package func listOldVersions(
+    _ prefix: String, on executor: any Executor, reply: @escaping Reply<[ObjectVersion]>
+  ) {
+    let finish = deliver("list old object versions in", prefix, on: executor, reply)
+    complete(PendingListing(VersionListing(root: url.prefix, prefix: prefix))) { [self] result in
+      guard case .failure(let failure) = result, let (status, code) = failure.response else {
+        return finish(result.map(\.obsolete))
+      }
+      let hasVersions = [reads, writes].contains { $0.hasSeenVersion.load(ordering: .relaxed) }
+      let isRefused = code == "AccessDenied" || code == "MethodNotAllowed"
+      finish(status == 501 || isRefused && !hasVersions ? .success([]) : .failure(failure))
+    }
+  }
+
+  private func complete<Pages>(
+    _ pending: PendingListing<Pages>, reply: @escaping @Sendable (Result<Pages, S3Failure>) -> Void
   ) {
     guard let query = pending.listing.withLock({ $0.nextQuery }) else {
       return reply(.success(pending.listing.withLock { $0 }))
     }
     reads.send(
-      S3Request(action: .list, query: query),
+      S3Request(action: Pages.action, query: query),
       decode: { response -> Result<Void, S3Failure> in
         pending.listing.withLock { $0.add(response.body) }
       },
@@ -143,10 +177,8 @@ package final class S3Client: ObjectStore {
 }
 
 /// Shares a listing between the callbacks of its requests, so that a page does not copy the earlier ones.
-private final class PendingListing: Sendable {
-  let listing: Mutex<Listing>
+private final class PendingListing<Pages: PagedListing>: Sendable {
+  let listing: Mutex<Pages>
 
-  init(_ url: BucketURL, _ prefix: String, delimiter: String?) {
-    listing = Mutex(Listing(root: url.prefix, prefix: prefix, delimiter: delimiter))
-  }
+  init(_ pages: Pages) { listing = Mutex(pages) }
 }

@@ -13,10 +13,13 @@ struct S3Failure: Error {
 
   let kind: Kind
   let reason: String
+  /// The status and the error code of the response, if there was one.
+  let response: (status: Int, code: String)?
 
-  init(_ kind: Kind, _ reason: String) {
+  init(_ kind: Kind, _ reason: String, response: (status: Int, code: String)? = nil) {
     self.kind = kind
     self.reason = reason
+    self.response = response
   }
 }
 
@@ -68,7 +71,8 @@ struct S3Diagnosis {
     let code = quote(error?["Code"]?.text ?? "")
     let found = classify(code, error, response)
     let status = code.isEmpty ? "\(response.status)" : "\(response.status) \(code)"
-    return S3Failure(found.kind, "\(found.reason) (HTTP \(status))")
+    return S3Failure(
+      found.kind, "\(found.reason) (HTTP \(status))", response: (response.status, code))
   }
 
   private func classify(_ code: String, _ error: XMLElement?, _ response: OutboundAnswer)
@@ -81,6 +85,8 @@ struct S3Diagnosis {
     }
     switch (response.status, code) {
     case (404, "NoSuchKey"): return S3Failure(.missing, "the object is missing")
+    case (404, "NoSuchVersion"): return S3Failure(.missing, "the version is missing")
+    case (501, _): return S3Failure(.permanent, "the service does not support this request")
     case (429, _), (_, "SlowDown"), (_, "SlowDownRead"), (_, "SlowDownWrite"):
       return S3Failure(.throttled, "the service is throttling requests; check its rate limits")
     case (200...299, _), (408, _), (409, _), (500..., _), (_, "RequestTimeout"), (_, "BadDigest"),

@@ -11,8 +11,16 @@ struct S3Request: Sendable {
     case list = "s3:ListBucket"
     case put = "s3:PutObject"
     case delete = "s3:DeleteObject"
+    case listVersions = "s3:ListBucketVersions"
+    case deleteVersion = "s3:DeleteObjectVersion"
 
-    var method: String { self == .put ? "PUT" : self == .delete ? "DELETE" : "GET" }
+    var method: String {
+      switch self {
+      case .get, .list, .listVersions: "GET"
+      case .put: "PUT"
+      case .delete, .deleteVersion: "DELETE"
+      }
+    }
   }
 
   let action: Action

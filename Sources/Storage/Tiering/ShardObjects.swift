@@ -139,6 +139,26 @@ final class ShardObjects {
       })
   }
 
+  /// Replies with the old versions of the shard's objects, in this store and in those that it has adopted.
+  func listOldVersions(_ reply: @escaping Reply<[ObjectVersion]>) {
+    func list(_ stores: ArraySlice<String>, found: [ObjectVersion]) {
+      guard let store = stores.first else { return reply(.success(found)) }
+      context.objects.listOldVersions(
+        TierObject.prefix(store: store, shard: shard), on: executor,
+        reply: after(reply) { list(stores.dropFirst(), found: found + $0) })
+    }
+    let options = context.options
+    options.listRelatedStores(
+      executor,
+      after(reply) { (related: [String]) in
+        list([options.storeID] + related.filter(options.hasAdopted), found: [])
+      })
+  }
+
+  func delete(_ version: ObjectVersion, reply: @escaping Reply<Void>) {
+    context.objects.delete(version, on: executor, reply: after(reply) { reply(.success(())) })
+  }
+
   func put(_ object: TierObject, _ body: ByteBuffer, reply: @escaping Reply<Void>) {
     context.objects.put(
       object.name, body, on: executor,

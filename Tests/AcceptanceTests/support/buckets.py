@@ -93,7 +93,7 @@ class Bucket:
 
     def decompressed(self, part: str = "") -> dict[str, bytes]:
         """Like `objects`, but expands zstd frames. All other bytes, such as a footer, are kept as they are."""
-        return {name: _expand(data) for name, data in self.objects(part).items()}
+        return {name: expand(data) for name, data in self.objects(part).items()}
 
     def _call(self, method: str, name: str, body: bytes = b"") -> bytes:
         reply = service().call(method, f"/{BUCKET}/{quote(self.prefix + name)}", body)
@@ -111,7 +111,7 @@ def _flags(settings: dict[str, object]) -> list[str]:
     return flags
 
 
-def _expand(data: bytes) -> bytes:
+def expand(data: bytes) -> bytes:
     parts = []
     while data.startswith(zstandard.FRAME_HEADER):
         frame = zstandard.ZstdDecompressor().decompressobj()

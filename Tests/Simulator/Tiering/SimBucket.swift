@@ -112,6 +112,17 @@ final class SimBucket: ObjectStore {
     }
   }
 
+  /// This bucket has no versioning.
+  func listOldVersions(
+    _ prefix: String, on executor: any Executor, reply: @escaping Reply<[ObjectVersion]>
+  ) {
+    request("list versions \(prefix)", on: executor, reply: reply) { _ in .success([]) }
+  }
+
+  func delete(_ version: ObjectVersion, on executor: any Executor, reply: @escaping Reply<Void>) {
+    preconditionFailure("a version was deleted that no listing contained")
+  }
+
   private func request<Value: Sendable>(
     _ label: String, on executor: any Executor, reply: @escaping Reply<Value>,
     _ apply: @escaping @Sendable (State) -> Result<Value, ObjectError>

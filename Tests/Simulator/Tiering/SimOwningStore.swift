@@ -164,4 +164,14 @@ private final class WatchedBucket: ObjectStore {
     changed(nil)
     base.list(prefix, on: executor, reply: reply)
   }
+
+  func listOldVersions(
+    _ prefix: String, on executor: any Executor, reply: @escaping Reply<[ObjectVersion]>
+  ) {
+    base.listOldVersions(prefix, on: executor, reply: reply)
+  }
+
+  func delete(_ version: ObjectVersion, on executor: any Executor, reply: @escaping Reply<Void>) {
+    base.delete(version, on: executor, reply: reply)
+  }
 }

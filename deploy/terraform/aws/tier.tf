@@ -17,11 +17,11 @@ resource "aws_iam_role_policy" "tier" {
     Statement = [
       {
         Effect   = "Allow"
-        Action   = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"]
+        Action   = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:DeleteObjectVersion"]
         Resource = ["arn:${local.partition}:s3:::${var.tier.bucket}/${var.tier.prefix}/*"]
       },
       # Not limited to the prefix, because S3 could then report a missing object as 403 instead of 404.
-      { Effect = "Allow", Action = ["s3:ListBucket"], Resource = ["arn:${local.partition}:s3:::${var.tier.bucket}"] },
+      { Effect = "Allow", Action = ["s3:ListBucket", "s3:ListBucketVersions"], Resource = ["arn:${local.partition}:s3:::${var.tier.bucket}"] },
     ]
   })
 }

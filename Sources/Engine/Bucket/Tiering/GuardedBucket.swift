@@ -42,6 +42,16 @@ final class GuardedBucket: ObjectStore {
     send(.read, on: executor, reply) { $0.list(prefix, on: executor, reply: reply) }
   }
 
+  func listOldVersions(
+    _ prefix: String, on executor: any Executor, reply: @escaping Reply<[ObjectVersion]>
+  ) {
+    send(.read, on: executor, reply) { $0.listOldVersions(prefix, on: executor, reply: reply) }
+  }
+
+  func delete(_ version: ObjectVersion, on executor: any Executor, reply: @escaping Reply<Void>) {
+    send(.delete, on: executor, reply) { $0.delete(version, on: executor, reply: reply) }
+  }
+
   func send<Value: Sendable>(
     _ access: Access, on executor: any Executor, _ reply: @escaping Reply<Value>,
     request: @escaping @Sendable (any ObjectStore) -> Void

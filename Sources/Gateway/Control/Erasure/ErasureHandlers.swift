@@ -15,7 +15,8 @@ enum ErasureHandlers {
       throw Problem(
         .forbidden,
         "The stream \"\(stream.name)\" holds the changes of a view, whose state would keep the "
-          + "data. Erase the key in the view's inputs, then delete the view and create it again.",
+          + "data. Erase the key in the view's inputs, then delete the view and create it again. "
+          + "It then loses every row whose records its inputs no longer retain.",
         facts: [("view", .text(stream.name))])
     }
     let keys = try await request.document { body throws(Problem) in try parseKeys(body) }

@@ -28,7 +28,10 @@ struct PossibleCopies {
           + "and create it again."
       case .queryOutput, .deadLetters:
         "Erase the matching records in this stream too. They may have other keys."
-      case .view: "After you have erased its inputs, delete the view and create it again."
+      case .view:
+        "If the view reads a table, deleting the key's row there also removes it from the view's rows. To "
+          + "discard the view's state, delete the view and create it again. It then loses every "
+          + "row whose records its inputs no longer retain."
       case .table:
         "The journal and the state file of its rows can keep the bytes of a deleted row until "
           + "they are compacted. To discard them at once, delete the stream and capture it again."
@@ -44,8 +47,7 @@ struct PossibleCopies {
       case .other: "Your token cannot see some resources. Repeat the dry run with an admin token."
       case .httpCaches: "Purge proxies and CDNs, which can keep pages of records for a year."
       case .backups:
-        "Delete earlier backups, exports and old object versions in the bucket. If you restore an "
-          + "earlier backup, repeat the erasure."
+        "Delete earlier backups and exports. If you restore an earlier backup, repeat the erasure."
       }
     }
 

@@ -20,6 +20,21 @@ package protocol ObjectStore: AnyObject, Sendable {
 
   /// Replies with all objects whose names start with `prefix`, including every one whose `put` has succeeded.
   func list(_ prefix: String, on executor: any Executor, reply: @escaping Reply<[ListedObject]>)
+
+  /// Replies with the versions that a bucket with versioning keeps under `prefix`, except the current objects. Deleting
+  /// them in this order never brings an object back.
+  func listOldVersions(
+    _ prefix: String, on executor: any Executor, reply: @escaping Reply<[ObjectVersion]>)
+
+  /// Deleting a missing version succeeds.
+  func delete(_ version: ObjectVersion, on executor: any Executor, reply: @escaping Reply<Void>)
+}
+
+package struct ObjectVersion: Sendable {
+  package var name: String
+  package var id: String
+
+  package init(name: String, id: String) { (self.name, self.id) = (name, id) }
 }
 
 package struct ListedObject: Sendable, Equatable {

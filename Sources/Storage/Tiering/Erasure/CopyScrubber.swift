@@ -20,8 +20,12 @@ final class CopyScrubber {
     generation = keys.generation
   }
 
+  /// This is the last step of an erasure in the bucket, so it ends by deleting the versions that all steps have left.
   func scrub(reply: @escaping Reply<Void>) {
-    objects.listCopies(onLocalSuccess(else: reply) { self.scrub($0[...], reply) })
+    let scrubbed: Reply<Void> = onLocalSuccess(else: reply) { [objects] in
+      VersionScrubber(objects).scrub(reply: reply)
+    }
+    objects.listCopies(onLocalSuccess(else: reply) { self.scrub($0[...], scrubbed) })
   }
 
   private func scrub(_ copies: ArraySlice<ShardObjects.Copy>, _ reply: @escaping Reply<Void>) {
