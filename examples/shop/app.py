@@ -40,6 +40,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         body = self.rfile.read(length)
         if not self.is_signed(body):
             return self.respond(401, "Invalid signature")
+        if "millrace-test" in self.headers:
+            print("test event", flush=True)
+            return self.respond(200, "OK")
         order = json.loads(body)
         print(f"large order {order['id']} from {order['customer']}", flush=True)
         return self.respond(200, "OK")

@@ -53,6 +53,7 @@ def test_the_tutorial_builds_an_application_that_survives_a_crash(page, tmp_path
                 ["bash", "-c", "".join(exports) + command], cwd=directory, env=environment, text=True,
                 capture_output=True)
 
+        shell("millrace subscriptions test large-orders").check_returncode()
         shell("""echo '{"item":"cup"}' | millrace append orders""").check_returncode()
         # Repeating step 3 loses the secret, and the error names the command that repairs it.
         error = shell(next(step.code for step in steps if "inboxes create" in step.code)).stderr
