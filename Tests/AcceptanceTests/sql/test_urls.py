@@ -4,6 +4,7 @@ import csv
 import http.client
 import io
 import json
+import re
 import urllib.parse
 import urllib.request
 
@@ -12,6 +13,7 @@ import pytest
 
 from support import query_api
 from support.cli import Cli
+from support.server import ROOT
 from support.signers import AUDIENCE, Signer
 from support.tokens import bearer
 
@@ -95,6 +97,15 @@ def test_pandas_and_duckdb_load_a_whole_result(server, orders):
         assert set(frame["text"]) == {f'a,"b"\n{"é" * 20}'}
     for source in (f"read_csv('{as_csv}')", f"read_json('{as_lines}')"):
         assert duck(f"SELECT count(*), sum(id) FROM {source}") == [(COUNT - 5, sum(range(5, COUNT)))]
+
+
+def test_the_pandas_recipe_of_the_guide_keeps_text_unchanged(server, stream):
+    value = {"id": 1, "phone": "+15550100", "zip": "007"}
+    query_api.append(server, stream, [value])
+    recipe = re.search(r"```python\n(.*?)```", (ROOT / "docs/guides/sql.md").read_text(encoding="utf-8"), re.S)[1]
+    names = {}
+    exec(recipe.replace("http://localhost:8420", server.url).replace("purchases", stream), names)
+    assert names["frame"].to_dict("records") == [value]
 
 
 def test_pandas_and_duckdb_load_a_whole_stream(server, orders):
