@@ -280,7 +280,8 @@ def test_named_pages_may_send_what_they_like(fresh):
 def test_origin_patterns_match_only_subdomains_and_unsafe_ones_are_ignored_with_a_warning(fresh):
     ignored = ["https://*.com", "https://a*b.example.net", "https://*.co.uk", "https://*", "https://*.*.example.net",
                "http://*.0.0.1", "https://*.example.net:*", "https://*example.net", "https://*.example.net."]
-    used = ["https://*.Example.com", "http://*.localhost:3000", "https://*.example.org:443", "capacitor://localhost"]
+    used = ["https://*.Example.com", "http://*.localhost:3000", "https://*.example.org:443", "capacitor://localhost",
+            "https://Shop.test:443"]
     server = fresh("--cors-origins", ",".join(ignored + used)).start()
     warnings = [line for line in server.log_text().splitlines() if "cors-origins" in line]
     assert len(warnings) == len(ignored)
@@ -294,7 +295,7 @@ def test_origin_patterns_match_only_subdomains_and_unsafe_ones_are_ignored_with_
                 server.get("/v1/streams/s/records?format=ndjson", headers={"Origin": origin})]
 
     for origin in ("https://shop.example.com", "https://pr-1.eu.example.com", "http://a.localhost:3000",
-                   "https://a.example.org", "capacitor://localhost"):
+                   "https://a.example.org", "capacitor://localhost", "https://shop.test"):
         for response in responses(origin):
             assert response.status in (200, 204) and response.headers["access-control-allow-origin"] == origin
             assert response.headers["access-control-allow-credentials"] == "true"
