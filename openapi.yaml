@@ -525,6 +525,37 @@ paths:
         "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/streams/{stream}/rejections:
+    parameters:
+      - $ref: "#/components/parameters/stream"
+    get:
+      operationId: listStreamRejections
+      security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
+      tags: [streams]
+      summary: List the rejected appends of a stream
+      description: |
+        Returns one item for each combination of error code, token and user agent, newest first. Each node keeps up to
+        30 for a stream, in memory and for a day. The stream need not exist if appends to its name were rejected.
+
+        The list omits requests with a missing or unknown token, failed conditional appends, and the fencing and ordering
+        errors of producers. A token that can only append sees only its own rejections.
+      responses:
+        "200":
+          description: The rejections of all nodes.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [items, missing_nodes]
+                properties:
+                  items:
+                    type: array
+                    items: { $ref: "#/components/schemas/StreamRejection" }
+                  missing_nodes: { $ref: "#/components/schemas/MissingNodes" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/streams/{stream}/resources:
     parameters:
       - $ref: "#/components/parameters/stream"
@@ -6194,6 +6225,27 @@ components:
         secret: { description: A secret that the server has just generated. It is never shown again., type: string }
         created_by: { description: The name of the token that created the inbox., type: [string, "null"] }
         created_at: { $ref: "#/components/schemas/Time" }
+    StreamRejection:
+      description: Rejected appends with the same code, token and user agent. The other fields describe the latest one.
+      type: object
+      required: [time, first_time, count, status, code, detail, token, user_agent, address, request_id]
+      properties:
+        time: { $ref: "#/components/schemas/Time" }
+        first_time: { $ref: "#/components/schemas/Time" }
+        count: { description: The number of rejected requests since `first_time`., type: integer, minimum: 1 }
+        status: { description: The HTTP status of the response., type: integer }
+        code: { description: The error code of the response., type: string }
+        detail:
+          description: |
+            Up to 500 bytes of the error message. Replaced by a generic sentence if it could quote records that the token
+            may not read.
+          type: string
+        token: { description: The name of the sender's token. Null without authentication., type: [string, "null"] }
+        user_agent: { description: Up to 200 bytes of the `User-Agent` header., type: [string, "null"] }
+        address:
+          description: The IP address that connected to the server. Null for a token that can only append.
+          type: [string, "null"]
+        request_id: { type: string }
     InboxRejection:
       type: object
       required: [time, reason, status, detail, address, request_id]
@@ -6419,8 +6471,10 @@ components:
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down`, `node_unreachable`, `pool_missing`,
               `pools_full`, `pools_degraded`, `nats_version_unsafe`, `bucket_unavailable`, `bucket_fenced`,
               `takeover_failed`, `uploads_unrecovered`, `retention_suspended` and `tier_snapshot_failing`.
-            - `stream`: `stream_full` (its storage quota rejects appends), `tier_failing` and `erasure_stuck`. A table can also
-              have `table_incomplete`, `query_retrying`, `query_lagging` and `query_rejecting`.
+            - `stream`: `stream_full` (its storage quota rejects appends), `stream_rejecting` (5 appends were rejected within
+              an hour; the stream may not exist), `tier_failing` and `erasure_stuck`. A table can also have
+              `table_incomplete`, `query_retrying`, `query_lagging` and `query_rejecting`.
+            - `token`: `token_at_quota` (its limits rejected 5 requests within an hour).
             - `nats_server`: `nats_server_down` and `nats_server_catching_up`.
 
             `shard_unreadable` belongs to the stream, subscription, query, view or connector whose shard or journal cannot
@@ -6432,7 +6486,7 @@ components:
           type: object
           required: [type, name]
           properties:
-            type: { anyOf: [{ enum: [subscription, query, view, connector, inbox, node, nats_server, stream] }, { type: string }] }
+            type: { anyOf: [{ enum: [subscription, query, view, connector, inbox, node, nats_server, stream, token] }, { type: string }] }
             name: { type: string }
         since: { description: "When the problem began, or else when the server first noticed it.", $ref: "#/components/schemas/Time" }
         message: { description: What is wrong. Replaced by a generic sentence if it could quote records that the token may not read., type: string }

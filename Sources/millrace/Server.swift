@@ -129,7 +129,7 @@ final class Server: Sendable {
       transport.limits.rejectedConnectionsMax = descriptors.rejectedConnections
       transport.admit = { gateway.admit($0, contentLength: $1, origin: $2) }
       transport.awaitsBody = { gateway.pendingBody(of: $0) }
-      transport.rejectedBody = { gateway.noteRejectedBody(of: $0, from: $1) }
+      transport.rejectedBody = { gateway.noteRejectedBody(of: $0, $1, from: $2) }
       transport.isBulk = { gateway.isBulk($0) }
       transport.takesOpenBody = { gateway.takesOpenBody($0) }
       return try await HTTPServer.start(transport, on: group) { loop in

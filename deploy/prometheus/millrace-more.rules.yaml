@@ -29,6 +29,14 @@ groups:
           summary: "Subscription {{ $labels.subscription }} lost records that were deleted before they were processed."
           description: Increase the stream's retention immediately, and then fix or scale up the consumers.
           runbook: docs/monitoring.md#millracerecordsmissed
+      - alert: MillraceAppendsRejected
+        expr: sum by (job, code) (increase(millrace_append_rejections_total[5m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Appends keep being rejected with {{ $labels.code }}."
+          description: A sender that does not retry is losing records. `millrace problems` names the streams.
+          runbook: docs/monitoring.md#millraceappendsrejected
       - alert: MillraceNatsServerAway
         expr: max(millrace_cluster_log_absent_servers) > 0
         for: 1m

@@ -8,6 +8,7 @@ import { LIMITS, createToken, editToken, pathOf, revokeToken, rotateToken } from
 import { describeScope } from "../tokens/scopes.js";
 import { badge, button, emptyState, facts, pageHeader, section } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
+import { watchProblems } from "../ui/problems.js";
 import { REFERENCE_COLUMNS, referenceKey } from "../ui/related.js";
 import { listView, pageRequest, resourcePage } from "../ui/resource.js";
 import { searchBox, table } from "../ui/table.js";
@@ -176,7 +177,8 @@ export default function tokens(route) {
     route,
     request,
     parent: { title: "Tokens", href: href("tokens") },
-    render: tokenDetails,
+    /** @returns {import("../core/dom.js").Child} */
+    render: token => [problems.notices(), tokenDetails(token)],
     header: (token, etag) => ({
       badges: badges(token),
       actions: [
@@ -187,5 +189,6 @@ export default function tokens(route) {
       ],
     }),
   });
+  const problems = watchProblems({ type: "token", name: route.name }, route.signal, page);
   return [page.nodes, createdResources(route)];
 }

@@ -1,4 +1,5 @@
-// The page of one stream: its statistics, and tabs for its rows, records, shards, storage, users and settings.
+// The page of one stream: its statistics, and tabs for its rows, records, shards, storage, users, rejected
+// appends and settings.
 import { ApiError, call, path } from "../core/api.js";
 import { childController, imported } from "../core/connection.js";
 import { h, replace, update } from "../core/dom.js";
@@ -16,6 +17,7 @@ import { listView, pageRequest } from "../ui/resource.js";
 import { pager, table } from "../ui/table.js";
 import { errorState, loadingState, view } from "../ui/view.js";
 import { recordsTab } from "./records.js";
+import { rejectionsTab } from "./rejections.js";
 import { storageTab } from "./storage.js";
 import { atLeast, isFull, manageButtons, retentionText } from "./stream-table.js";
 
@@ -32,6 +34,7 @@ function chooseTab(name, query, stream) {
     { id: "shards", title: "Shards" },
     { id: "storage", title: "Storage" },
     { id: "resources", title: "Readers and writers" },
+    { id: "rejections", title: "Rejections" },
     { id: "settings", title: "Settings" },
   ].flatMap(item => (item ? [item] : []));
   const implied = RECORD_PARAMETERS.some(parameter => query.has(parameter)) ? "records" : null;
@@ -98,12 +101,14 @@ export function streamPage({ name, query, signal }) {
       }),
     );
     if (stream && tab === "settings") update(panel, settingsTab(stream, request));
-    const key = stream ? `${stream.incarnation} ${tab}` : undefined;
+    // Appends to a stream that does not exist are rejected too.
+    const key = tab === "rejections" ? tab : stream ? `${stream.incarnation} ${tab}` : undefined;
     if (key === panelKey) return;
     panelKey = key;
     panelVisit.abort();
     panelVisit = childController(signal);
-    if (!stream) replace(panel);
+    if (tab === "rejections") replace(panel, rejectionsTab(name, panelVisit.signal));
+    else if (!stream) replace(panel);
     else if (tab === "rows") showTable(panel, stream, panelVisit.signal);
     else if (tab === "records")
       replace(panel, recordsTab(stream, query, panelVisit.signal, summary.refresh, () => isAppendable));

@@ -22,7 +22,12 @@ function fixLink({ kind, resource: { type, name } }) {
   if (!page || !canOpen(page)) return null;
   if (page === "cluster") return button("Open cluster", href(page), { small: true });
   const attempts = can("subscriptions:manage", name) ? "attempts" : null;
-  const tab = { webhook_failing: attempts, subscription_disabled: attempts, dead_letters: "dead_letters" }[kind];
+  const tab = {
+    webhook_failing: attempts,
+    subscription_disabled: attempts,
+    dead_letters: "dead_letters",
+    stream_rejecting: "rejections",
+  }[kind];
   return button("Open", href(page, name, { tab }), { small: true, label: `Open ${type} ${name}` });
 }
 

@@ -18,6 +18,7 @@ export const RESOURCE_TYPES = {
   view: { title: "View", page: "views" },
   inbox: { title: "Inbox", page: "inboxes" },
   connector: { title: "Connector", page: "connectors" },
+  token: { title: "Token", page: "tokens" },
   node: { title: "Node", page: "cluster" },
   nats_server: { title: "NATS server", page: "cluster" },
 };

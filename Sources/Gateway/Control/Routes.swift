@@ -48,6 +48,10 @@ enum Routes {
       "GET", "/v1/streams/{stream}/tier", "getTier", async: TierHandler.get, .refreshesCatalog,
       on: .stream, needs: .anyOfStreams),
     Route(
+      "GET", "/v1/streams/{stream}/rejections", "listStreamRejections",
+      async: StreamRejections.list,
+      .refreshesCatalog, on: .stream, needs: .anyOfStreams),
+    Route(
       "GET", "/v1/streams/{stream}/resources", "listStreamResources",
       async: RelatedResources.ofStream,
       .refreshesCatalog, on: .stream, needs: .anyOfStreams),

@@ -42,6 +42,8 @@ public final class Gateway: Sendable {
   package let metrics: GatewayMetrics
   package let tickets = UnusedTickets()
   package let quotaRejections = QuotaRejections()
+  package let rejections = Rejections()
+  let usedTokens = UsedTokens()
   package let audit: AuditTrail
   package let compressionPool: CompressionPool
   private let server = Mutex<HTTPServer?>(nil)
@@ -177,6 +179,7 @@ public final class Gateway: Sendable {
     } catch {
       earlyMetrics.count(route: nil, status: error.status)
       let origin = origin()
+      noteRejection(error, of: head, headInfo, .none, from: origin)
       AuditedCall.begin(head, origin, headInfo.route, of: self)?
         .end(.none, error.status, code: error.errorCode.rawValue)
       var response = error.answer(requestID: origin.requestID)
@@ -185,10 +188,14 @@ public final class Gateway: Sendable {
     }
   }
 
-  /// Lets an inbox record that the transport rejected an event as too large.
-  package func noteRejectedBody(of head: RequestHead, from origin: RequestOrigin) {
+  /// Lets a stream or an inbox record that the transport rejected a request's body.
+  package func noteRejectedBody(
+    of head: RequestHead, _ problem: TransportProblem, from origin: RequestOrigin
+  ) {
     let headInfo = headInfo(of: head)
-    guard let route = headInfo.route, route.traits.contains(.verifiesSender),
+    noteRejection(Problem(problem), of: head, headInfo, .none, from: origin)
+    guard case .bodyTooLarge = problem, let route = headInfo.route,
+      route.traits.contains(.verifiesSender),
       route.method == "POST",
       let name = headInfo.name
     else { return }

@@ -15,6 +15,8 @@ package final class Request {
   var hasRefreshedCatalog = false
   /// Whether a "not found" error triggers a catalog refresh and a retry. Another node may have recreated the resource.
   package var mayRetryAfterRefresh = false
+  /// A handler can still fail after the client's deadline has ended the request.
+  private var hasNotedRejection = false
   /// The error of the catalog refresh, if it failed.
   var catalogError: CatalogError?
   /// The monotonic time at which the request arrived.
@@ -321,9 +323,16 @@ package final class Request {
       loop.gateway.postponeClose(of: name, after: problem, for: access)
     }
     let problem = problem.withClusterLimit(of: engine)
+    noteRejection(problem)
     respond(
       problem.status, problem.responseHeaders,
       problem.document(requestID: exchange.requestID))
+  }
+
+  func noteRejection(_ problem: Problem) {
+    if hasNotedRejection { return }
+    hasNotedRejection = true
+    loop.gateway.noteRejection(problem, of: head, headInfo, access, from: RequestOrigin(exchange))
   }
 
   private func finalHeaders(_ headers: Headers) -> Headers {

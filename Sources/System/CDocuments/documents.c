@@ -296,6 +296,9 @@ static const millrace_console_file files[] = {
   {"streams/records.js", (const unsigned char[]){
 #embed "../../Console/streams/records.js" suffix(,)
   0}},
+  {"streams/rejections.js", (const unsigned char[]){
+#embed "../../Console/streams/rejections.js" suffix(,)
+  0}},
   {"streams/removal.js", (const unsigned char[]){
 #embed "../../Console/streams/removal.js" suffix(,)
   0}},

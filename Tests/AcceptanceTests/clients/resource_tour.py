@@ -91,7 +91,7 @@ STEPS = [
     Step("createDurableStream", ("chat",), [{"n": 1}]), Step("appendToDurableStream", ("chat",), {"n": 2}),
     Step("readDurableStream", ("chat",)),
     Step("eraseKey", ("orders",), {"key": "cup"}), Step("listErasures", ("orders",)),
-    Step("listStreamResources", ("orders",)),
+    Step("listStreamResources", ("orders",)), Step("listStreamRejections", ("orders",)),
     Step("trimShard", ("orders", 0), {"before": "0"}), Step("trimStream", ("orders",), {"before": "tail"}),
     Step("getCluster"), Step("listNodes"), Step("listProblems"), Step("getHistory"), Step("readyz"),
     *(Step(f"delete{kind}", (name,)) for kind, name in [

@@ -1,4 +1,4 @@
-"""Every node reports stuck erasures and full streams, and the cluster commands print JSON."""
+"""Every node reports stuck erasures, full streams and rejected appends, and the cluster commands print JSON."""
 
 import json
 
@@ -38,6 +38,24 @@ def test_a_full_stream_is_listed_once_until_it_is_trimmed(cluster):
     assert cluster["n3"].call("POST", f"{path}:trim", {"before": "tail"}, timeout=60)[0] == 200
     for node in cluster.nodes:
         until(lambda node=node: full(node) == [], "the problem has ended")
+
+
+def test_the_rejected_appends_of_all_nodes_are_combined(cluster):
+    def rejecting(node):
+        items = get(node, "/v1/problems")["items"]
+        return [item["resource"]["name"] for item in items if item["kind"] == "stream_rejecting"]
+
+    path = "/v1/streams/late"
+    # No node has enough rejections by itself.
+    for node in cluster.nodes * 2:
+        assert node.call("POST", f"{path}/records", {}, timeout=60)[0] == 404
+    for node in cluster.nodes:
+        assert rejecting(node) == ["late"]
+        items = get(node, f"{path}/rejections")["items"]
+        assert [(item["code"], item["count"]) for item in items] == [("stream_not_found", 2 * len(cluster.nodes))]
+    assert cluster["n1"].call("PUT", path, {}, timeout=60)[0] == 201
+    for node in cluster.nodes:
+        until(lambda node=node: rejecting(node) == [], "the problem has ended")
 
 
 def test_drain_and_resume_print_json(cluster):

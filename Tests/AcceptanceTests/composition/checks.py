@@ -6,7 +6,8 @@ from support.server import TimedOut
 
 from .client import POLL_SECONDS, WAIT_SECONDS, wait_until
 
-NOTICES = {("subscription", "records_missed"), ("node", "disk_filling"), ("node", "uploads_unrecovered")}
+NOTICES = {("subscription", "records_missed"), ("node", "disk_filling"), ("node", "uploads_unrecovered"),
+           ("stream", "stream_rejecting"), ("token", "token_at_quota")}
 """Problems that stay listed for some time after their cause, and do not explain why a resource is stopped."""
 RECOVERY_STEPS_MAX = 12
 

@@ -433,7 +433,7 @@ WAYS: dict[str, tuple[int, Way]] = {
         {"key": client.any("k", "none")}, query=client.any("", "", "?dry_run=true"),
         names={"stream": client.some("stream")})),
     "listErasures": (1, LIST), "getErasure": (1, lambda client: Ask(names=client.erasure)), "getTier": (1, PLAIN),
-    "getTable": (1, PLAIN),
+    "getTable": (1, PLAIN), "listStreamRejections": (1, PLAIN),
     "closeStream": (1, lambda client: Ask(names=client.own("stream"))),
     "createDurableStream": (2, lambda client: Ask(
         [1], client.any({}, {"Stream-Forked-From": f"/v1/stream/{client.some('stream')}"}),

@@ -16,7 +16,7 @@ struct StreamsCommand: ParsableCommand {
       StreamsList.self, ShowCommand<StreamKind>.self, StreamsCreate.self, StreamsChange.self,
       DeleteCommand<StreamKind>.self, StreamsTrim.self, StreamsShards.self, StreamsCopy.self,
       StreamsClose.self, StreamsLast.self, StreamsTier.self, StreamsErase.self,
-      StreamsErasures.self,
+      StreamsErasures.self, StreamsRejections.self,
     ], defaultSubcommand: StreamsList.self)
 }
 

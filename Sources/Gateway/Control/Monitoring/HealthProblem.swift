@@ -52,6 +52,8 @@ struct HealthProblem: Sendable {
     case tierFailing = "tier_failing"
     case tierSnapshotFailing = "tier_snapshot_failing"
     case streamFull = "stream_full"
+    case streamRejecting = "stream_rejecting"
+    case tokenAtQuota = "token_at_quota"
     case erasureStuck = "erasure_stuck"
   }
 
@@ -60,7 +62,7 @@ struct HealthProblem: Sendable {
   struct Resource: Sendable, Hashable {
     enum Kind: String, Sendable {
       case subscription, connector, node
-      case query, view, inbox, stream
+      case query, view, inbox, stream, token
       case natsServer = "nats_server"
     }
     var kind: Kind
@@ -103,6 +105,7 @@ struct HealthProblem: Sendable {
     case .view: scopes.allow(.anyOfViews, on: resource.name)
     case .inbox: stream.map { scopes.allow(.anyOfStreams, on: $0) } ?? false
     case .stream: scopes.isAdmin || scopes.allow(.anyOfStreams, on: resource.name)
+    case .token: scopes.isAdmin
     case .connector: scopes.allow(.connectors)
     case .node, .natsServer: scopes.allow(.monitoring)
     }

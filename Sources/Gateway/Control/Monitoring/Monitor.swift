@@ -62,6 +62,7 @@ extension Gateway {
     // Checking now gives a problem an accurate start time, even if no client asks until much later.
     _ = monitor.problems.ofServer(self)
     quotaRejections.expire(at: clock.now)
+    for log in rejections.streams + [rejections.tokens] { log.expire(at: clock.now) }
   }
 }
 

@@ -17,6 +17,7 @@ enum MonitoringHandlers {
       .filter { $0.isShared && $0.isVisible(to: scopes) }.map { $0.document(for: scopes) }
     var combined = await InboxHealth.problems(from: answers.map(\.answer), request)
     combined += await QuotaHealth.problems(from: answers.map(\.answer), request)
+    combined += await RejectionHealth.problems(from: answers.map(\.answer), request)
     combined += request.engine.expiryLosses.all.map { HealthProblem($0, isSubscriptionKept: false) }
       .filter { $0.isVisible(to: scopes) }
     items += combined.map { $0.document(for: scopes) }

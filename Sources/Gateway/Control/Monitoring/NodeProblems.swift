@@ -51,6 +51,7 @@ final class NodeProblems: Sendable {
           "items": .array(visible.prefix(Self.listedMax).map { $0.document(for: scopes) }),
           "total": .int(visible.count), "partial": .bool(isPartial),
           "full_streams": QuotaHealth.localRejections(visibleTo: scopes, gateway),
+          "rejections": RejectionHealth.localRejections(visibleTo: scopes, gateway),
           "rejecting_inboxes": InboxHealth.localRejections(visibleTo: scopes, gateway),
         ])
       }

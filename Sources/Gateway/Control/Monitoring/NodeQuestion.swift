@@ -10,6 +10,8 @@ enum NodeQuestion: Sendable {
   case problems(Scopes)
   /// Asks for the counts and latest rejections of an inbox.
   case inboxActivity(String)
+  /// Asks for the rejected appends of a stream. `generation` is nil if the stream does not exist.
+  case streamRejections(String, generation: UInt64?)
   /// Asks when each of the inboxes last accepted an event.
   case inboxesAccepted([String])
   /// Asks for the statistics of those of the subscriptions that the node owns.
@@ -31,6 +33,8 @@ enum NodeQuestion: Sendable {
       switch self {
       case .history(let points): ["history": .int(points)]
       case .inboxActivity(let name): ["inbox_activity": .string(name)]
+      case .streamRejections(let name, let generation):
+        ["stream_rejections": .string(name), "generation": .string(generation?.description ?? "")]
       case .inboxesAccepted(let names): ["inboxes_accepted": .array(names.map(JSONValue.string))]
       // An older node would reject the question if it had the scope `streams:erase`.
       case .problems(let scopes):
@@ -57,6 +61,9 @@ enum NodeQuestion: Sendable {
       self = .problems(scopes)
     } else if let name = document["inbox_activity"]?.asString {
       self = .inboxActivity(name)
+    } else if let name = document["stream_rejections"]?.asString {
+      self = .streamRejections(
+        name, generation: document["generation"]?.asString.flatMap { UInt64($0) })
     } else if let names = document["inboxes_accepted"]?.asTexts {
       self = .inboxesAccepted(names)
     } else if let all = document["subscriptions"]?.asArray {
@@ -85,6 +92,8 @@ enum NodeQuestion: Sendable {
       gateway.monitor.problems.answer(for: scopes, gateway, on: executor, reply: reply)
     case .inboxActivity(let name):
       reply(gateway.engine.inbox(named: name)?.localActivity.report ?? [:])
+    case .streamRejections(let name, let generation):
+      reply(StreamRejections.local(of: name, generation: generation, gateway))
     case .inboxesAccepted(let names): reply(InboxHealth.localAcceptances(of: names, gateway.engine))
     case .unreadableShards(let scopes):
       gateway.engine.settings.background { reply(ShardHealth.answer(for: scopes, gateway)) }

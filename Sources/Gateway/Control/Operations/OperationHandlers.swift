@@ -43,10 +43,12 @@ enum OperationHandlers {
     var buffer = ByteBufferAllocator().buffer(capacity: 16 << 10)
     let cluster =
       clusterSamples(gateway) + (PoolReport(gateway)?.samples ?? []) + snapshotSamples(gateway)
+    let rejections =
+      gateway.records.inboxCounts.withLock { $0 }.samples + gateway.rejections.samples
     gateway.metrics.write(
       transport + gateway.engine.metrics + gateway.audit.samples
         + (gateway.attachedWebhooks?.metrics ?? []) + gateway.compressionPool.samples
-        + gateway.records.inboxCounts.withLock { $0 }.samples
+        + rejections
         + (gateway.attachedConnectors?.metrics ?? [])
         + (gateway.signedTokens?.metrics ?? [])
         + cluster + gateway.serviceMetrics, into: &buffer)

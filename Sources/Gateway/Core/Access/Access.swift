@@ -227,6 +227,7 @@ final class AccessControl {
     // A link also depends on its subscription, which `holds` does not check.
     if !access.isLink {
       known[slot(of: authorization)] = CacheEntry(authorization: authorization, access: access)
+      gateway.usedTokens.remember(access)
     }
     return access
   }
@@ -388,6 +389,13 @@ extension Gateway {
       guard error.isUnknownKey, keyFetcher(for: head)?.isFetching == true else { throw error }
       return .none
     }
+  }
+
+  /// Verifies the request's credential, without checking limits or scopes.
+  /// - Throws: `unauthenticated`
+  func authenticate(_ head: RequestHead) throws(Problem) -> Access {
+    try access(
+      for: PresentedCredential(head, certificates: configuration.certificatesAreTokens), head)
   }
 
   /// - Throws: `unauthenticated`

@@ -113,6 +113,7 @@ extension Request {
     guard problem.errorCode == .rateLimited || problem.errorCode == .quotaFull,
       head.headers["authorization"] == nil, head.headers["accept"] == EventStream.mediaType
     else { return fail(problem) }
+    noteRejection(problem)
     start(200, .live(contentType: EventStream.contentType))
     exchange.finish(problem, retry: problem.retryAfter ?? .seconds(1))
   }

@@ -186,6 +186,20 @@ public final class SignedTokens: Sendable {
     return token
   }
 
+  /// Returns the claims of a JWT that would be valid if it had not expired. They must not authorize a request.
+  func expiredClaims(of text: String) -> SignedClaims? {
+    guard UnverifiedJWT.isOne(text), let signed = try? UnverifiedJWT(text),
+      let document = signed.claims, let index = issuerIndex(of: signed),
+      let seconds = document["exp"]?.asReal, seconds > 0,
+      seconds * 1000 < Double(clock.now.milliseconds)
+    else { return nil }
+    let signers = state.withLock { $0.configured[index] + $0.fetched[index] }
+    guard signers.contains(where: { signed.isSigned(by: $0.key) }) else { return nil }
+    return try? issuers[index].rules.read(
+      document, hasAccessTokenType: signed.hasAccessTokenType,
+      at: Timestamp(milliseconds: Int64(seconds * 1000) - 1))
+  }
+
   // MARK: Tickets and sessions
 
   /// Describes a JWT for a ticket or session, because it is not in the catalog. An example is `jwt:ada 5d41402abc4b2a76

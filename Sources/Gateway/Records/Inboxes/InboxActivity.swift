@@ -1,5 +1,4 @@
 // Counts an inbox's requests on this node, keeps its latest rejections, and applies its rate limits.
-import DequeModule
 import GatewayCore
 import NIOCore
 import Synchronization
@@ -74,7 +73,7 @@ package struct InboxCounts: Sendable {
 /// The requests that an inbox has rejected on this node since it last accepted one.
 package struct RejectionStreak: Sendable {
   /// The number of consecutive rejections that make an inbox a problem.
-  package static let length = 5
+  package static let length = RejectionRule.count
 
   /// The times of the last `length` rejections, oldest first.
   package var times: [Timestamp]
@@ -83,27 +82,16 @@ package struct RejectionStreak: Sendable {
 }
 
 /// Thread-safe. Unverified requests never use up a limit that verified requests need.
-///
-/// Invariants: `latest` has at most `latestPerReasonMax` entries per reason, so that junk cannot displace the failures
-/// of the real sender.
 package final class InboxActivity: Sendable {
-  private struct Entry {
-    let time: Timestamp
-    let status: Int
-    let detail: String
-    let address: String?
-    let requestID: String
-  }
-
   private struct State {
     var counts = InboxCounts()
-    var latest: [InboxRejection.Reason: Deque<Entry>] = [:]
+    /// Has a group for each reason, so that junk cannot displace the failures of the real sender.
+    var latest = RejectionHistory(groupsMax: InboxRejection.Reason.allCases.count, requestsMax: 20)
     var requests = TokenBucket()
     var acceptedAt: Timestamp?
     var streak: RejectionStreak?
   }
 
-  private static let latestPerReasonMax = 20
   let throttle = VerificationThrottle()
   let nonces = NonceCache()
   private let state = Mutex(State())
@@ -140,16 +128,10 @@ package final class InboxActivity: Sendable {
 
   func record(_ rejection: InboxRejection, from origin: RequestOrigin, of gateway: Gateway) {
     let reason = rejection.reason
-    let entry = Entry(
-      time: gateway.clock.now, status: rejection.problem.status,
-      detail: String(decoding: rejection.problem.detail.utf8.prefix(500), as: UTF8.self),
-      address: origin.address?.ipAddress, requestID: origin.requestID)
+    let entry = RejectedRequest(rejection.problem, from: origin, at: gateway.clock.now)
     state.withLock { state in
       state.counts.rejected[reason, default: 0] += 1
-      if state.latest[reason]?.count == Self.latestPerReasonMax {
-        state.latest[reason]?.removeFirst()
-      }
-      state.latest[reason, default: []].append(entry)
+      state.latest.add(entry, RejectionHistory.Cause(reason: reason.rawValue))
       let earlier = state.streak?.times.suffix(RejectionStreak.length - 1) ?? []
       state.streak = RejectionStreak(times: earlier + [entry.time], reason: reason)
     }
@@ -162,14 +144,11 @@ package final class InboxActivity: Sendable {
   /// This node's part of the response to `GET /v1/inboxes/{inbox}/rejections`.
   package var report: JSONValue {
     let (counts, latest) = state.withLock { ($0.counts, $0.latest) }
-    let items = latest.flatMap { reason, entries in
-      entries.reversed().map { entry -> JSONValue in
-        [
-          "time": .time(entry.time), "reason": .string(reason.rawValue),
-          "status": .int(entry.status), "detail": .string(entry.detail),
-          "address": entry.address.map { .string($0) } ?? .null,
-          "request_id": .string(entry.requestID),
-        ]
+    let items = latest.groups.reversed().flatMap { group in
+      group.requests.reversed().map { request -> JSONValue in
+        var item = request.document
+        item["reason"] = .string(group.cause.reason)
+        return .object(item)
       }
     }
     return [

@@ -177,6 +177,7 @@ final class HTTP1Session: HTTPSession {
       respondEarly(exchange, response, head)
     } else if loop.counters.heldBodyBytes + bodyExpected > loop.heldBodyBytesMax {
       let problem = TransportProblem.tooManyBodies(bytesMax: loop.heldBodyBytesMax)
+      loop.hooks.rejectedBody(head.request, problem, RequestOrigin(exchange))
       respondEarly(exchange, loop.hooks.render(problem, exchange.requestID), head)
     } else if exchange.openBody != nil {
       exchange.owesContinue = head.expectsContinue && inbound.readableBytes == 0
@@ -346,8 +347,9 @@ final class HTTP1Session: HTTPSession {
       return
     }
     if let body = exchange.openBody { return body.finish(.broken(problem)) }
-    if case .bodyTooLarge = problem {
-      loop.hooks.rejectedBody(parser.oversizedRequest ?? exchange.request, RequestOrigin(exchange))
+    if problem.isAboutBody {
+      loop.hooks.rejectedBody(
+        parser.oversizedRequest ?? exchange.request, problem, RequestOrigin(exchange))
     }
     let response = loop.hooks.render(problem, exchange.requestID)
     exchange.respond(response.status, response.headers, response.body)

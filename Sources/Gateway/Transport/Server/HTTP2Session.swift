@@ -253,8 +253,8 @@ final class HTTP2Session: HTTP2Callbacks, HTTPSession {
 
   private func refuse(_ exchange: HTTP2Exchange, _ problem: TransportProblem) {
     exchange.hasRespondedEarly = true
-    if case .bodyTooLarge = problem {
-      loop.hooks.rejectedBody(exchange.request, RequestOrigin(exchange))
+    if problem.isAboutBody {
+      loop.hooks.rejectedBody(exchange.request, problem, RequestOrigin(exchange))
     }
     exchange.reject(problem, on: loop)
   }

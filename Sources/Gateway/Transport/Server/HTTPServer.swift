@@ -34,8 +34,10 @@ public final class HTTPServer: Sendable {
     /// Called once for an admitted request whose body is incomplete after the read that brought its head. The result is
     /// retained until the body is freed.
     package var awaitsBody: @Sendable (RequestHead) -> PendingBody = { _ in PendingBody() }
-    /// Called for a request whose body exceeds `TransportLimits.bodyBytesMax`, which no handler sees.
-    package var rejectedBody: @Sendable (RequestHead, RequestOrigin) -> Void = { _, _ in }
+    /// Called for a request that no handler sees, because its body is too large, too slow or does not fit in memory.
+    package var rejectedBody: @Sendable (RequestHead, TransportProblem, RequestOrigin) -> Void = {
+      _, _, _ in
+    }
     /// Builds the response for a request that the transport rejects.
     public var render: @Sendable (TransportProblem, _ requestID: String) -> BufferedResponse
     /// Called after each response. Nil disables the access log.

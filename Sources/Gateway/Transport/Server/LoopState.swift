@@ -23,7 +23,8 @@ struct TransportHooks: Sendable {
   var isBulk: @Sendable (RequestHead) -> Bool
   var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
   var awaitsBody: @Sendable (RequestHead) -> PendingBody = { _ in PendingBody() }
-  var rejectedBody: @Sendable (RequestHead, RequestOrigin) -> Void = { _, _ in }
+  var rejectedBody: @Sendable (RequestHead, TransportProblem, RequestOrigin) -> Void = { _, _, _ in
+  }
   var render: @Sendable (TransportProblem, String) -> BufferedResponse
   var accessLog: (@Sendable (AccessRecord) -> Void)?
 }

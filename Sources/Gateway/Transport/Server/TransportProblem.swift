@@ -60,4 +60,12 @@ public enum TransportProblem: Error, Sendable, Equatable {
   case tooManyBodies(bytesMax: Int)
   case tooManyAnswers(bytesMax: Int)
   case plainTextOnTLSPort
+
+  /// Whether the request's head was valid, and only its body was rejected.
+  var isAboutBody: Bool {
+    switch self {
+    case .bodyTooLarge, .bodyTimeout, .tooManyBodies: true
+    default: false
+    }
+  }
 }
