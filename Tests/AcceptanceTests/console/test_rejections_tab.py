@@ -12,7 +12,7 @@ def test_a_problem_links_to_the_rejected_appends(console, fresh):
     console.see("No rejected appends")
     assert server.append("logs", "{", {"User-Agent": "Fluent-Bit"}, raw=True).status == 400
     for stream in ["logs", "lgos"] * 5:
-        headers = {"Content-Type": "application/x-www-form-urlencoded", "User-Agent": AGENT}
+        headers = {"Content-Type": "multipart/form-data", "User-Agent": AGENT}
         assert server.append(stream, 1, headers).status == 415
     for stream, count in (("lgos", 1), ("logs", 2)):
         console.open(server)

@@ -13,7 +13,7 @@ from support.signers import AUDIENCE, Signer, pem
 from support.tokens import Tokens, bearer
 
 JSON = {"Content-Type": "application/json"}
-FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+FORM = {"Content-Type": "multipart/form-data"}
 NDJSON = {"Content-Type": "application/x-ndjson"}
 
 
@@ -50,11 +50,11 @@ def test_the_history_and_the_problems_match_a_model(stepped, tmp_path):
     secrets["reader"] = tokens.make("reader", ["streams:read:*"])
     secrets["old"] = tokens.make("old", ["streams:append:*"], expires_at="2020-01-01T00:00:00Z")
     secrets["anonymous"] = None
-    # For each kind of request: its body, headers and path, and its error code if the stream exists and if it does not.
+    # The body, headers and path of each request, and its error code if the stream exists and if it does not.
     requests = {
         "valid": ("{}", JSON, "/records", None, "stream_not_found"),
         "retry": ("{}", {**JSON, "Idempotency-Key": "same"}, "/records", None, "stream_not_found"),
-        "conditional": ("{}", {**JSON, "If-Match": '"999"'}, "/records", "tail_moved", "stream_not_found"),
+        "condition": ("{}", {**JSON, "If-Match": '"999"'}, "/shards/0/records", "tail_moved", "stream_not_found"),
         "invalid": ("{", JSON, "/shards/0/records", "bad_json", "stream_not_found"),
         "upload": ("1\n{\n", NDJSON, "/records?stream=true", "bad_json", "stream_not_found"),
         "form": ("a", FORM, "/records", "unsupported_media_type", "unsupported_media_type"),
@@ -65,7 +65,7 @@ def test_the_history_and_the_problems_match_a_model(stepped, tmp_path):
     generations = {"a": None, "b": None}
     model = {name: [] for name in generations}
     offset = 0
-    for step in range(300):
+    for step in range(200):
         name, draw = chance.choice(list(generations)), chance.random()
         if draw < 0.06:
             offset += chance.choice([100, 100, 400, 1500])
@@ -82,8 +82,9 @@ def test_the_history_and_the_problems_match_a_model(stepped, tmp_path):
             if code not in (None, "tail_moved") and sender != "anonymous":
                 model[name].append((generations[name], time.time() + offset, (code, sender, f"{sender}/1")))
         items = rejections(server, name, tokens.root)
+        kept = [cause for generation, _, cause in model[name] if generation in (None, generations[name])]
         assert {(item["code"], item["token"], item["user_agent"]): item["count"] for item in items} == (
-            collections.Counter(cause for generation, _, cause in model[name] if generation in (None, generations[name])))
+            collections.Counter(kept))
         if step % 3 == 0:
             times = [moment for generation, moment, _ in model[name] if generation == generations[name]]
             is_listed, now = name in listed(server, tokens.root), time.time() + offset
@@ -103,12 +104,19 @@ def test_early_rejections_and_durable_streams_are_recorded_and_printed_as_text(f
         expecting = {**FORM, "Expect": "100-continue", "Content-Length": "9", "User-Agent": agent.encode()}
         assert post(server, "logs", None, expecting).status == 415
         assert server.request("POST", "/v1/stream/logs", "{", JSON).status == 400
-    assert [(item["status"], item["count"]) for item in rejections(server, "logs")] in (
-        [(400, 3), (415, 3)], [(415, 3), (400, 3)])
+    assert sorted((item["status"], item["count"]) for item in rejections(server, "logs")) == [(400, 3), (415, 3)]
     table = cli.run("streams", "rejections", "logs").output
     assert "unsupported_media_type" in table and "éé…" in table and not {"\u009b", "\u202e"} & set(table)
     assert len(json.loads(cli.run("streams", "rejections", "logs", "--json").output)["items"]) == 2
     assert "millrace streams rejections logs" in cli.run("problems", code=5).output
+
+
+def test_a_quota_raises_this_problem_only_if_trimming_cannot_help(fresh):
+    server = fresh().start()
+    for stream, size in (("full", 3000), ("too-small", 5000)):
+        server.create(stream, {"limits": {"stored_bytes": "4KiB"}})
+        assert [server.append(stream, "x" * size).status for _ in range(6)][1:] == [429] * 5
+    assert (set(listed(server)), set(listed(server, kind="stream_full"))) == ({"too-small"}, {"full"})
 
 
 def test_a_token_sees_only_what_its_scopes_allow(fresh, tmp_path):

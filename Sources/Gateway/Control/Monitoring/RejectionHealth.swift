@@ -86,9 +86,9 @@ enum RejectionHealth {
       (exists
         ? "Appends to the stream keep being rejected."
         : "The stream does not exist, and appends to it keep being rejected.")
-      + " The latest got \(latest["status"]?.asInteger ?? 0) \(code)"
+      + " The latest error was \(latest["status"]?.asInteger ?? 0) \(code)"
     let shown = StreamRejections.redacted(latest, of: name, for: access)
-    if let token = shown?["token"]?.asString { message += " with the token \(token)" }
+    if let token = shown?["token"]?.asString { message += " for the token \(token)" }
     if exists || code != ErrorCode.streamNotFound.rawValue, let detail = shown?["detail"]?.asString
     {
       message += ": \(HealthProblem.sentence(detail))"

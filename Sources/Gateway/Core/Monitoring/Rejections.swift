@@ -53,14 +53,22 @@ extension Gateway {
     cause.userAgent = head.sharedHeaders["user-agent"]?.shortened(toBytes: Self.userAgentBytesMax)
     cause.generation = generation(ofStream: name)
     // Failures of the server and full streams have their own problems, which end as soon as their cause does.
-    cause.raisesProblem =
-      problem.status < 500 && (problem.errorCode != .quotaFull || problem.limited("stream") == nil)
+    cause.raisesProblem = problem.status < 500 && !isStreamFull(problem, head)
     let log =
       !sender.isAuthenticated
       ? rejections.outdated
       : mayAppend && cause.generation != nil ? rejections.authorized : rejections.stray
     log.add(RejectedRequest(problem, from: origin(), at: clock.now), cause, to: name)
     rejections.appendsByCode.withLock { $0[problem.codeName, default: 0] += 1 }
+  }
+
+  /// Whether a stream's storage quota rejected an append that would fit if the stream were empty.
+  private func isStreamFull(_ problem: Problem, _ head: RequestHead) -> Bool {
+    guard problem.errorCode == .quotaFull, let name = problem.limited("stream") else {
+      return false
+    }
+    let bytes = head.headers["content-length"].flatMap { Int($0) } ?? 0
+    return bytes <= engine.stream(named: name)?.quota?.limits[.storedBytes] ?? .max
   }
 
   /// The incarnation of the stream with this name, or nil if there is none.
