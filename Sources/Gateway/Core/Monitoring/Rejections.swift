@@ -5,7 +5,7 @@ import Wire
 /// Only error responses come here, so a successful request costs nothing. Each kind of sender has its own log, so that
 /// it cannot evict the entries of a more trusted kind.
 package final class Rejections: Sendable {
-  /// Appends to existing streams by clients that may append. The limit equals the number of problems that can be listed.
+  /// Appends to existing streams by clients that may append. The limit equals that of the problem list.
   fileprivate let authorized = RejectionLog(namesMax: 1000)
   /// Appends to streams that do not exist, and appends by tokens without the scope.
   fileprivate let stray = RejectionLog(namesMax: 250)
