@@ -3998,8 +3998,8 @@ paths:
       summary: Receive a webhook
       description: |
         Verifies the sender as the inbox's `scheme` specifies, and appends the body as one record, or as one record for
-        each event if the inbox splits arrays. The response is sent once all are durable. A retry with the same delivery ID
-        is deduplicated for three days. Other query parameters are stored in the record header `query-string`.
+        each event if the inbox splits arrays and NDJSON. The response is sent once all are durable. A retry with the same
+        delivery ID is deduplicated for three days. Other query parameters are stored in the record header `query-string`.
       parameters:
         - name: secret
           in: query
@@ -4056,6 +4056,41 @@ paths:
         "400": { $ref: "#/components/responses/Problem" }
         "401": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /hooks/{inbox}/v1/batch:
+    parameters:
+      - $ref: "#/components/parameters/inbox"
+    post:
+      operationId: receiveSegmentBatch
+      security: []
+      tags: [inboxes]
+      summary: Receive a batch from a Segment library
+      description: |
+        The same as `POST /hooks/{inbox}`, at the path that Segment's libraries add to their host. An inbox with the scheme
+        `segment` expects its secret as the user name of Basic authentication, or else in `writeKey`. Each event becomes a
+        record, and is deduplicated by its `messageId`.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                batch: { description: The events., type: array, items: { type: object } }
+                writeKey: { description: "The inbox's secret, which is not stored.", type: string }
+            example: { batch: [{ type: track, event: Signed Up, userId: ada, messageId: m1 }] }
+      responses:
+        "200":
+          description: The events are durable.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Appended" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "401": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "413": { $ref: "#/components/responses/Problem" }
+        "429": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/tokens:
@@ -5944,7 +5979,7 @@ components:
       type: string
       enum:
         [standard_webhooks, svix, github, stripe, slack, shopify, gitlab, hmac, url, custom, twilio, zoom, meta,
-         microsoft_graph, discord, sendgrid, mailgun, paddle, square, hubspot, pagerduty, linear, telegram]
+         microsoft_graph, discord, sendgrid, mailgun, paddle, square, hubspot, pagerduty, linear, telegram, segment]
     InboxSecret:
       description: The shared secret or the sender's public key. The server can generate a secret that the provider does not issue.
       type: string

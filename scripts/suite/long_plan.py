@@ -60,7 +60,8 @@ def parts() -> dict[str, list[Stage]]:
         "measured": [_stage("measured", [*PYTEST, *measured], LONG), _stage("budgets", [*pool(), *budgets], LONG)],
         "ageing": [_stage("ageing", [*PYTEST, "-rP", *own_part["ageing"]], LONG)],
         **{name: [folders(name)] for name in ("storage", "sql", "composition")},
-        **{name: with_connectors(name) for name in ("features", "clients", "connectors")},
+        "features": [installation("install-syslog-ng", "syslog-ng"), *with_connectors("features")],
+        **{name: with_connectors(name) for name in ("clients", "connectors")},
         "api": [folders("api"), _stage("contract", [*MAKE, "api-long"])],
         "transport": [
             installation("install-proxies", "proxies"),

@@ -51,6 +51,7 @@ const SCHEMES = [
   ["microsoft_graph", "Microsoft Graph"],
   ["paddle", "Paddle"],
   ["pagerduty", "PagerDuty"],
+  ["segment", "Segment libraries"],
   ["sendgrid", "SendGrid"],
   ["shopify", "Shopify"],
   ["slack", "Slack"],
@@ -91,6 +92,7 @@ function showGeneratedSecret({ name, scheme, secret, path: target, verify_token:
   if (token) showSecret(`Verification token of ${name}`, token, "Enter it in the webhook settings of the sender.");
   if (!secret) return;
   if (scheme === "url") showSecret(`URL of ${name}`, location.origin + target, "Give this URL to the sender.");
+  else if (scheme === "segment") showSecret(`Write key of ${name}`, secret, "Give this write key to the library.");
   else showSecret(`Secret of ${name}`, secret, "Enter it in the webhook settings of the sender.");
 }
 

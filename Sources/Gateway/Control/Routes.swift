@@ -252,6 +252,9 @@ enum Routes {
     Route(
       "POST", "/hooks/{inbox}", "receiveWebhook", InboxReceiver.receive, .verifiesSender,
       needs: nil),
+    Route(
+      "POST", "/hooks/{inbox}/v1/batch", "receiveSegmentBatch", InboxReceiver.receive,
+      .verifiesSender, needs: nil),
     Route("GET", "/hooks/{inbox}", "probeInbox", InboxReceiver.probe, .verifiesSender, needs: nil),
   ]
 

@@ -153,7 +153,7 @@ def test_only_the_expected_routes_accept_a_foreign_origin_or_a_form(server):
 
         return {path for (method, path), _, _ in operations() if not is_rejected(method, path)}
 
-    public = {"/console/assets/{folder}/{file}", "/millrace.js", "/hooks/{inbox}"}
+    public = {"/console/assets/{folder}/{file}", "/millrace.js", "/hooks/{inbox}", "/hooks/{inbox}/v1/batch"}
     origin = {"Origin": "https://other.example"}
     assert exempt(origin, 403, b'"code":"foreign_origin"') == public
     form = {"Content-Type": "application/x-www-form-urlencoded"}

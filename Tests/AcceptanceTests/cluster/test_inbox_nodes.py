@@ -47,3 +47,15 @@ def test_overlapping_arrays_on_different_nodes_store_each_event_once_and_in_orde
     cluster.wait_ready([nodes[0].start()], 60)
     records = sorted(get(nodes[1], "/v1/streams/batches/records")["records"], key=lambda record: record["key"])
     assert [record["value"]["id"] for record in records] == sorted(range(99), key=lambda number: number % 9)
+
+
+def test_a_backlog_without_delivery_ids_keeps_its_order_on_any_node(cluster):
+    assert cluster.nodes[0].call("PUT", "/v1/streams/drain", {"shards": 3})[0] == 201
+    settings = {"stream": "drain", "scheme": "url", "split": "", "key_pointer": "/key"}
+    url = json.loads(cluster.nodes[0].call("PUT", "/v1/inboxes/drain", settings)[1])["path"]
+    for index, node in enumerate(cluster.nodes):
+        events = [{"n": 40 * index + number, "key": number % 5, "text": "x" * 60_000} for number in range(40)]
+        assert json.loads(node.call("POST", url, "\n".join(map(json.dumps, events)))[1])["appended"] == 40
+    statement = {"sql": "SELECT n FROM drain ORDER BY _key, _offset"}
+    rows = json.loads(cluster.nodes[1].call("POST", "/v1/sql", statement)[1])["rows"]
+    assert [number for [number] in rows] == sorted(range(120), key=lambda number: number % 5)

@@ -485,6 +485,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     # With the first token every request would need one: these find none, and make none.
     "ensureInbox": (3, lambda client: Ask({"stream": "kept", "scheme": "url", "secret": "s" * 24})),
     "receiveWebhook": (3, lambda client: Ask({"n": 1}, query="?secret=" + client.any("s", "s", "x") * 24)),
+    "receiveSegmentBatch": (1, lambda client: Ask({"batch": [{"n": 1}]}, query="?secret=" + "s" * 24)),
     "probeInbox": (1, lambda client: Ask(query="?secret=" + "s" * 24)),
     "listInboxes": (1, LIST), "getInbox": (1, PLAIN), "listInboxRejections": (1, PLAIN), "deleteInbox": (1, PLAIN),
     "changeInbox": (1, lambda client: Ask({"raw": None})),

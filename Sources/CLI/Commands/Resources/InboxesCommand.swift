@@ -113,7 +113,7 @@ struct InboxesCreate: ClientCommand {
     help: """
       How the sender is verified: standard_webhooks, svix, github, stripe, slack, shopify, gitlab, \
       twilio, zoom, meta, microsoft_graph, discord, sendgrid, mailgun, paddle, square, hubspot, \
-      pagerduty, linear, telegram, url, or hmac or custom with --settings.
+      pagerduty, linear, telegram, segment, url, or hmac or custom with --settings.
       """)
   var scheme: String
   @Option(

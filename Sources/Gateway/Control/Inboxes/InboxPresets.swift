@@ -1,10 +1,12 @@
 // The default settings of each scheme, in the JSON that an inbox with the scheme `custom` accepts.
 import Wire
 
-/// A preset can have three members that the API does not accept:
+/// A preset can have five members that the API does not accept:
 /// - `issues_secret`: Only the provider can choose the secret.
 /// - `wrong_secret`: The prefixes of the provider's other credentials, and the rule that the error states.
 /// - `deduplicate_by`: Replaces `delivery_id` for deduplication, but not for the record header.
+/// - `token_in_envelope`: A token in the body is beside the array that is split, instead of in each event.
+/// - `basic_user`: A token in a header is the user name of Basic authentication.
 ///
 /// Inboxes store only the name of their preset. A change to `delivery_id`, `event_type` or `split` can therefore make
 /// retries look new, and a new preset needs a gated feature.
@@ -241,6 +243,17 @@ enum InboxPresets {
         "signature": {"algorithm": "token", "from": {"header": "x-telegram-bot-api-secret-token"}},
         "responses": [{"status": 200}],
         "delivery_id": {"pointer": "/update_id"}
+      },
+      "segment": {
+        "signature": [
+          {"when": {"pointer": "/writeKey"},
+           "algorithm": "token", "from": {"pointer": "/writeKey"}},
+          {"algorithm": "token", "from": {"header": "authorization"}, "prefix": "Basic "}],
+        "basic_user": true,
+        "token_in_envelope": true,
+        "split": "/batch",
+        "delivery_id": {"pointer": "/messageId"},
+        "event_type": {"pointer": "/type"}
       },
       "url": {
         "signature": {"algorithm": "token", "from": {"parameter": "secret"}},

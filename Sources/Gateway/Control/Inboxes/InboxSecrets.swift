@@ -54,6 +54,9 @@ enum InboxSecrets {
       let isURLSafe = secret.utf8.allSatisfy { $0.isAlphanumeric || "-_".utf8.contains($0) }
       guard settings.secretParameter == nil || isURLSafe && secret.utf8.count >= urlSecretBytesMin
       else { throw invalid("consist of at least \(urlSecretBytesMin) letters, digits, - or _") }
+      if settings.signatures.contains(where: \.isBasicUser), secret.contains(":") {
+        throw invalid("not contain a colon, because it is sent as a Basic user name")
+      }
       return .token
     }
     let key: [UInt8]? =

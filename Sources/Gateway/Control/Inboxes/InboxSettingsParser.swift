@@ -34,7 +34,7 @@ extension InboxSettings {
     if preset["split"] != nil, merged["split"] != preset["split"],
       tokens.contains(where: \.isInBody)
     {
-      throw given.invalid("split", "each event carries the secret, so the default is required.")
+      throw given.invalid("split", "the body carries the secret, so the default is required.")
     }
     let limits = try object.object("limits", known: ["body_bytes", "requests_per_second"])
     if case .set(let bytes)? = try limits?.bytesOrNull("body_bytes") { bodyBytesMax = bytes }
@@ -59,8 +59,12 @@ extension InboxSettings {
     if let fields = try object.object("hmac", known: SignatureFormat.hmacFields) {
       return [try SignatureFormat(hmac: fields)]
     }
-    let formats = try object.oneOrMore(
-      "signature", known: SignatureFormat.fields, SignatureFormat.init(_:))
+    let formats = try object.oneOrMore("signature", known: SignatureFormat.fields) {
+      fields throws(Problem) in
+      var format = try SignatureFormat(fields)
+      format.isBasicUser = object["basic_user"] == true && !format.sources[0].isInBody
+      return format
+    }
     guard let first = formats.first else {
       throw Problem(inbox: .missing(field: scheme == "hmac" ? "hmac.header" : "signature"))
     }
@@ -125,6 +129,7 @@ extension InboxSettings {
         "split", "give the JSON pointer to the array, or \"\" if the body is the array.")
     }
     split = object["split"] == false ? nil : try object.jsonPointer("split")
+    hasTokenInEnvelope = object["token_in_envelope"] == true
     guard split == nil || !isRaw else {
       throw object.invalid("raw", "the exact body cannot be split. Remove raw or split.")
     }

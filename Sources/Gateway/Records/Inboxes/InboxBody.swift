@@ -11,8 +11,7 @@ enum InboxBody {
   static func json(in content: ByteBuffer, type declared: String?, _ repairs: inout Int)
     throws(Problem) -> ByteBuffer?
   {
-    var content = content
-    content.moveReaderIndex(forwardBy: UTF8Check.markLength(content.readableBytesView))
+    let content = withoutByteOrderMark(content)
     if declared == "application/json" { return try repaired(content, &repairs) }
     let type = MediaType(declared ?? AppendBody.unknownType)
     if type.essence == "application/json" || type.isJSONAlias {
@@ -21,6 +20,70 @@ enum InboxBody {
     // Senders such as Amazon SNS and `curl -d` send JSON with other content types.
     if let document = document(content, &repairs) { return document }
     return type.isURLEncodedForm ? try form(content, &repairs) : nil
+  }
+
+  /// Returns each line of NDJSON, or else the result of `json(in:type:_:)`. A body with another content type counts
+  /// as NDJSON if every line is a JSON object, because many log drains send `text/plain` or `application/json`.
+  /// - Throws: `bad_json` for an invalid line of declared NDJSON, and `batch_too_large` for too many lines.
+  static func documents(
+    in content: ByteBuffer, type declared: String?, _ limits: RequestLimits, _ repairs: inout Int
+  ) throws(Problem) -> [ByteBuffer] {
+    let isDeclared = declared.map { MediaType($0).isLines } ?? false
+    var text = withoutByteOrderMark(content)
+    guard isDeclared || isObject(text) else {
+      return try json(in: content, type: declared, &repairs).map { [$0] } ?? []
+    }
+    var parsed = Result { () throws(NDJSONFault) in try lines(of: text, limits) }
+    var replacementCount = 0
+    if case .failure(.line) = parsed {
+      let repair = SurrogateRepair(text)
+      (text, replacementCount) = (repair.text, repair.replacementCount)
+      if replacementCount > 0 {
+        parsed = Result { () throws(NDJSONFault) in try lines(of: text, limits) }
+      }
+    }
+    switch parsed {
+    case .success(let lines) where lines.isEmpty: throw AppendBody.empty
+    case .success(let lines) where isDeclared || lines.allSatisfy(isObject):
+      repairs = replacementCount
+      return lines
+    case .failure(.tooManyRecords): throw Problem(batchOver: limits)
+    case .failure(let fault) where isDeclared:
+      // One document with line breaks is accepted with any content type.
+      guard let json = document(text, &repairs) else { throw Problem(parseError: fault, limits) }
+      repairs = replacementCount
+      return [json]
+    default: return try json(in: content, type: declared, &repairs).map { [$0] } ?? []
+    }
+  }
+
+  private static func lines(
+    of text: ByteBuffer, _ limits: RequestLimits
+  ) throws(NDJSONFault) -> [ByteBuffer] {
+    try text.withUnsafeReadableBytes { bytes throws(NDJSONFault) in
+      // A line can hold an array of events, so the size limit applies later, to each event.
+      let found = try JSONScanner.lines(
+        bytes, limits: NDJSONLimits(recordsMax: limits.batchRecordsMax, recordBytesMax: .max))
+      var lines: [ByteBuffer] = []
+      lines.reserveCapacity(found.count)
+      found.forEachRange { range in
+        lines.append(
+          found.hasCarriageReturns
+            ? JSONScanner.flattened(UnsafeRawBufferPointer(rebasing: bytes[range]))
+            : text.getSlice(at: text.readerIndex + range.lowerBound, length: range.count)!)
+      }
+      return lines
+    }
+  }
+
+  private static func isObject(_ json: ByteBuffer) -> Bool {
+    json.withUnsafeReadableBytes { $0.first { $0 > UInt8(ascii: " ") } == UInt8(ascii: "{") }
+  }
+
+  private static func withoutByteOrderMark(_ content: ByteBuffer) -> ByteBuffer {
+    var content = content
+    content.moveReaderIndex(forwardBy: UTF8Check.markLength(content.readableBytesView))
+    return content
   }
 
   private static func repaired(
@@ -114,6 +177,12 @@ enum InboxBody {
   }
 
   // MARK: Parts of validated JSON
+
+  static func hasArray(at pointer: JSONPointer, in json: ByteBuffer) -> Bool {
+    json.withUnsafeReadableBytes { bytes in
+      JSONScanner.locate(pointer, in: bytes).map { bytes[$0.lowerBound] } == UInt8(ascii: "[")
+    }
+  }
 
   /// Returns the elements of the array at `pointer`, or nil if there is no array.
   /// - Throws: If there are more elements than one append can have records.

@@ -10,14 +10,11 @@ package struct InboxEvent: Sendable {
   private static let queryHeader = "query-string"
   private static let envelopeHeader = "event-envelope"
   private static let repairsHeader = "replaced-surrogates"
-  /// Each record of an array repeats the request's headers. Together, the records can be this many times as large as
-  /// the largest body.
-  private static let growthMax = 8
 
   /// A response of nil stands for the usual response to an append.
   enum Outcome: Sendable {
     case record(AppendBatch, InboxResponse?)
-    case records([SplitAppend.Record], Stream, InboxResponse?)
+    case frames([SplitAppend.Frame], Stream, InboxResponse?)
     /// The sender is testing the URL, and nothing is stored.
     case challenge(InboxResponse)
   }
@@ -41,16 +38,9 @@ package struct InboxEvent: Sendable {
   func convert() throws(Problem) -> Outcome {
     let content = try message.content()
     var repairs = 0
-    var json: ByteBuffer?
-    do throws(Problem) {
-      if content.readableBytes > 0 {
-        let type = message.head.sharedHeaders["content-type"]
-        json = try InboxBody.json(in: content, type: type, &repairs)
-      }
-    } catch {
-      guard verifier.settings.isRaw else { throw error }
-    }
-    let fields = RequestFields(message.head, json: json)
+    let documents = try documents(in: content, &repairs)
+    let only = documents.count == 1 ? documents[0] : nil
+    let fields = RequestFields(message.head, json: only)
     for rule in verifier.settings.challenges
     where rule.method == .post && rule.isSigned && rule.matches(fields) {
       return .challenge(try rule.response(fields, key: key))
@@ -62,25 +52,35 @@ package struct InboxEvent: Sendable {
     }
     let response = try verifier.settings.responses.first { $0.matches(fields) }?
       .response(fields, key: nil)
-    var shared = Shared(headers: try headers(of: fields, repairs: repairs))
-    json = json.map { InboxBody.removing(verifier.settings.omitted, from: $0) }
+    let shared = Shared(headers: try headers(of: fields, repairs: repairs))
     // Providers send events of many shapes to one URL, so a body without the array is one event.
-    guard let split = verifier.settings.split, let json,
-      let elements = try InboxBody.elements(at: split, in: json, target.limits)
-    else {
-      let value = verifier.settings.isRaw ? message.body : json ?? content
-      return .record(try record(value, json: json, index: nil, shared).batch, response)
+    if let split = verifier.settings.split,
+      documents.count > 1 || only.map({ InboxBody.hasArray(at: split, in: $0) }) == true
+    {
+      var frames = SplitFrames(target, deduplicates: mayHaveIdentities(fields))
+      for document in documents { try add(document, splitAt: split, shared, to: &frames) }
+      return .frames(try frames.finish(), target.stream, response)
     }
-    if let envelope = InboxBody.envelope(around: split, in: json) {
-      shared.headers.append((Self.envelopeHeader, String(buffer: envelope)))
-      shared.envelopeDigests = verifier.settings.identities.map { identity in
-        let digest = Digest.bodyDigest(of: InboxBody.removing(identity.ignored, from: envelope))
-        return "\n\(digest.high)\n\(digest.low)"
-      }
-      shared.type =
-        RequestFields(message.head, json: envelope).first(of: verifier.settings.eventType)?.text
+    let json = only.map { InboxBody.removing(verifier.settings.omitted, from: $0) }
+    let value = verifier.settings.isRaw ? message.body : json ?? content
+    return .record(try target.batch(of: record(value, json: json, index: nil, shared)), response)
+  }
+
+  /// Returns the JSON in the body. There are several documents only if the inbox splits NDJSON.
+  private func documents(in content: ByteBuffer, _ repairs: inout Int) throws(Problem)
+    -> [ByteBuffer]
+  {
+    guard content.readableBytes > 0 else { return [] }
+    let type = message.head.sharedHeaders["content-type"]
+    if verifier.settings.split != nil {
+      return try InboxBody.documents(in: content, type: type, target.limits, &repairs)
     }
-    return .records(try records(of: elements, shared), target.stream, response)
+    do throws(Problem) {
+      return try InboxBody.json(in: content, type: type, &repairs).map { [$0] } ?? []
+    } catch {
+      guard verifier.settings.isRaw else { throw error }
+      return []
+    }
   }
 
   private func headers(
@@ -104,30 +104,43 @@ package struct InboxEvent: Sendable {
     return headers
   }
 
-  private func records(
-    of elements: [ByteBuffer], _ shared: Shared
-  ) throws(Problem) -> [SplitAppend.Record] {
-    let bytesMax = Self.growthMax * target.limits.bodyBytesMax
-    var bytes = 0
-    return try elements.enumerated().map { index, element throws(Problem) in
-      let value = InboxBody.removing(verifier.settings.omitted, from: element)
-      let (batch, key) = try record(value, json: value, index: index, shared)
-      let (shard, draft) = batch.drafts[0]
-      bytes += draft.byteCount
-      guard bytes <= bytesMax else {
-        throw Problem(
-          .bodyTooLarge,
-          "With their headers, the \(elements.count) events exceed \(bytesMax) bytes. Send fewer "
-            + "events per request, or raise --body-bytes-max.")
-      }
-      return SplitAppend.Record(shard: shard, draft: draft, key: key)
+  /// Whether any event of the request can be deduplicated.
+  private func mayHaveIdentities(_ fields: RequestFields) -> Bool {
+    verifier.settings.identities.contains { identity in
+      guard let source = identity.source, !source.isInBody else { return true }
+      return fields.first(of: CollectionOfOne(source)) != nil
     }
   }
 
-  /// - Parameter index: The event's position in its array.
+  /// Adds the elements of the document's array, or the document itself if it has no array.
+  private func add(
+    _ document: ByteBuffer, splitAt split: JSONPointer, _ shared: Shared,
+    to frames: inout SplitFrames
+  ) throws(Problem) {
+    let json = InboxBody.removing(verifier.settings.omitted, from: document)
+    guard let elements = try InboxBody.elements(at: split, in: json, target.limits) else {
+      return try frames.add(record(json, json: json, index: frames.eventCount, shared))
+    }
+    var shared = shared
+    if let envelope = InboxBody.envelope(around: split, in: json) {
+      shared.headers.append((Self.envelopeHeader, String(buffer: envelope)))
+      shared.envelopeDigests = verifier.settings.identities.map { identity in
+        let digest = Digest.bodyDigest(of: InboxBody.removing(identity.ignored, from: envelope))
+        return "\n\(digest.high)\n\(digest.low)"
+      }
+      shared.type =
+        RequestFields(message.head, json: envelope).first(of: verifier.settings.eventType)?.text
+    }
+    for element in elements {
+      let value = InboxBody.removing(verifier.settings.omitted, from: element)
+      try frames.add(record(value, json: value, index: frames.eventCount, shared))
+    }
+  }
+
+  /// - Parameter index: The event's position in a request that is split.
   private func record(
     _ value: ByteBuffer, json: ByteBuffer?, index: Int?, _ shared: Shared
-  ) throws(Problem) -> (batch: AppendBatch, key: String?) {
+  ) throws(Problem) -> InboxRecord {
     let fields = RequestFields(message.head, json: json)
     var parts = RecordParts(target.limits)
     let repeated = { Problem(.badHeader, "A record header appears more than once.") }
@@ -144,17 +157,9 @@ package struct InboxEvent: Sendable {
       let type = fields.headers["content-type"].flatMap { MediaType($0).isValid ? $0 : nil }
       parts.setContentType((type ?? AppendBody.unknownType).utf8)
     }
-    let batch = try target.batch(
-      key: key, extras: extras(fields, id: id, type: type, index: index, shared),
-      bytesHint: value.readableBytes + parts.byteCount
-    ) { partitioner throws(Problem) in
-      try value.withUnsafeReadableBytes { bytes throws(Problem) in try partitioner.add(bytes, parts)
-      }
-    }
-    // A retry has the same record key and so reaches the same shard. No claim across shards is needed.
-    let unclaimed = AppendBatch(
-      drafts: batch.drafts, condition: batch.condition, keyToClaim: nil, producerToOrder: nil)
-    return (unclaimed, key)
+    return InboxRecord(
+      value: value, parts: parts, key: key,
+      extras: extras(fields, id: id, type: type, index: index, shared))
   }
 
   /// The hashed text is stored, so a change to it would make the retries of earlier events look new.

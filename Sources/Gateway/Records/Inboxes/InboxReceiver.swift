@@ -113,23 +113,30 @@ package struct InboxReceiver {
   private func message(_ body: ByteBuffer) -> InboxMessage {
     InboxMessage(
       head: request.head, body: body, limits: request.limits,
-      bytesMax: Self.bodyBytesMax(verifier.settings, request.limits))
+      bytesMax: Self.bodyBytesMax(verifier, request.limits))
   }
 
-  private static func bodyBytesMax(_ settings: InboxSettings, _ limits: RequestLimits) -> Int {
-    min(settings.bodyBytesMax ?? limits.recordBytesMax, limits.bodyBytesMax)
+  /// An inbox that splits accepts as much as an append, unless it would have to parse that for an unverified sender.
+  private static func bodyBytesMax(_ verifier: SenderVerifier, _ limits: RequestLimits) -> Int {
+    let acceptsBatches = verifier.settings.split != nil && !verifier.parsesBody
+    let usual = acceptsBatches ? limits.bodyBytesMax : limits.recordBytesMax
+    return min(verifier.settings.bodyBytesMax ?? usual, limits.bodyBytesMax)
   }
 
   private static func precheck(
     _ head: RequestHead, bodyBytes: Int, _ verifier: SenderVerifier, _ activity: InboxActivity,
     _ gateway: Gateway
   ) throws(InboxRejection) -> SignatureCheck.Proof? {
-    let bytesMax = bodyBytesMax(verifier.settings, gateway.configuration.limits)
+    let bytesMax = bodyBytesMax(verifier, gateway.configuration.limits)
     guard bodyBytes <= bytesMax else {
       let limits = gateway.configuration.limits
+      let splits = verifier.settings.split != nil
+      let inboxBytesMax =
+        verifier.settings.bodyBytesMax ?? (splits && verifier.parsesBody ? bytesMax : .max)
       let exceeded = [
-        ("the inbox's limits.body_bytes", verifier.settings.bodyBytesMax ?? .max),
-        ("--record-bytes-max", limits.recordBytesMax), ("--body-bytes-max", limits.bodyBytesMax),
+        ("the inbox's limits.body_bytes", inboxBytesMax),
+        ("--record-bytes-max", splits ? .max : limits.recordBytesMax),
+        ("--body-bytes-max", limits.bodyBytesMax),
       ].filter { $0.1 < bodyBytes }.map { $0.0 }.joined(separator: " and ")
       let size =
         bodyBytes > limits.bodyBytesMax ? "more than \(limits.bodyBytesMax)" : "\(bodyBytes)"
@@ -222,9 +229,9 @@ package struct InboxReceiver {
   private func submit(_ outcome: InboxEvent.Outcome, to appender: Appender) throws(Problem) {
     switch outcome {
     case .challenge(let response): response.send(to: request)
-    case .records(let records, let stream, let response):
-      try stream.checkRows(records.lazy.map { ($0.shard, $0.draft) })
-      SplitAppend(records, to: stream, for: request, activity) { result in
+    case .frames(let frames, let stream, let response):
+      try stream.checkRows(frames.lazy.map { ($0.shard, $0.draft) })
+      SplitAppend(frames, to: stream, for: request, activity) { result in
         switch result {
         case .failure(let problem): reject(InboxRejection(problem))
         case .success(let receipt): (response ?? receipt).send(to: request)

@@ -12,8 +12,10 @@ package struct InboxSettings: Sendable {
   package var verifyTokenHash: [UInt8]?
   /// The responses to stored events, if the sender expects particular ones.
   package var responses: [ResponseRule] = []
-  /// The array whose elements are the events.
+  /// The array whose elements are the events. If it is set, NDJSON is split into lines too.
   package var split: JSONPointer?
+  /// Whether a token in the body is beside that array instead of in each event.
+  package var hasTokenInEnvelope = false
   /// The members of an event that are not stored, because they are credentials.
   package var omitted: [String] = []
   /// In this list and the next two, the first source that has a value applies.
@@ -102,6 +104,8 @@ package struct SignatureFormat: Sendable {
   /// The ASCII characters that separate the items of a value. If there are none, the value is one item.
   package var separators: [UInt8] = []
   package var prefix = ""
+  /// Whether a token is the user name of Basic authentication (RFC 7617).
+  package var isBasicUser = false
   package var timestamp: FieldSource?
   /// If set, the timestamp is the item with this prefix.
   package var timestampPrefix: String?

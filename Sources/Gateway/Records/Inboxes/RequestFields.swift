@@ -60,6 +60,13 @@ struct InboxMessage: Sendable {
     let content = try content()
     return try? InboxBody.json(in: content, type: head.sharedHeaders["content-type"], &repairs)
   }
+
+  /// Like `json()`, but returns each line of NDJSON.
+  func documents() throws(Problem) -> [ByteBuffer] {
+    var repairs = 0
+    let (content, type) = (try content(), head.sharedHeaders["content-type"])
+    return (try? InboxBody.documents(in: content, type: type, limits, &repairs)) ?? []
+  }
 }
 
 struct RequestFields {

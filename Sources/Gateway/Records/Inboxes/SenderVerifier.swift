@@ -10,7 +10,7 @@ package final class SenderVerifier: Sendable {
   private let checks: [SignatureCheck]
   private let keys: [InboxKey]
   /// Whether some of the evidence is in the body.
-  private let parsesBody: Bool
+  let parsesBody: Bool
 
   package init(_ settings: InboxSettings, keys: [InboxKey]) {
     (self.settings, self.keys) = (settings, keys)
@@ -54,11 +54,18 @@ package final class SenderVerifier: Sendable {
     return try key(of: documents.first)
   }
 
-  /// Returns the JSON documents that must each prove the sender. A token in the body vouches only for its own event.
+  /// Returns the JSON documents that must each prove the sender. A token in the body vouches only for its own event,
+  /// unless the scheme puts it in the envelope.
   private func evidence(in message: InboxMessage) throws(Problem) -> [ByteBuffer] {
-    guard let json = try message.json() else { return [] }
-    guard keyKind == .token, let split = settings.split else { return [json] }
-    return try InboxBody.elements(at: split, in: json, message.limits) ?? [json]
+    guard keyKind == .token, let split = settings.split else {
+      return try message.json().map { [$0] } ?? []
+    }
+    if settings.hasTokenInEnvelope { return try message.documents() }
+    var events: [ByteBuffer] = []
+    for json in try message.documents() {
+      events += try InboxBody.elements(at: split, in: json, message.limits) ?? [json]
+    }
+    return events
   }
 
   func checkVerifyToken(at source: FieldSource, _ fields: RequestFields) throws(InboxRejection) {

@@ -53,7 +53,9 @@ final class SignatureCheck: Sendable {
     guard !candidates.isEmpty else {
       let start = format.prefix.isEmpty ? "" : "\(format.prefix) followed by "
       let rest =
-        format.algorithm == .token ? "the secret" : "a signature in \(format.encoding.rawValue)"
+        format.isBasicUser
+        ? "the secret and a colon in base64"
+        : format.algorithm == .token ? "the secret" : "a signature in \(format.encoding.rawValue)"
       throw InboxRejection(.invalidSignature, "The \(format.sources[0]) must be \(start)\(rest).")
     }
     guard format.algorithm.keyKind != .publicKey || candidates.count <= Self.publicKeySignaturesMax
@@ -70,7 +72,10 @@ final class SignatureCheck: Sendable {
   private func decode(_ value: String, into candidates: inout [[UInt8]]) {
     forEachItem(of: value, after: format.prefix) { item in
       let bytes: [UInt8]? =
-        if format.algorithm == .token {
+        if format.isBasicUser {
+          Base64.decodeAnyVariant(String(decoding: item, as: UTF8.self))?
+            .prefix { $0 != UInt8(ascii: ":") }.withUnsafeBytes(Digest.sha256)
+        } else if format.algorithm == .token {
           Digest.sha256(item)
         } else if format.encoding == .hex {
           Hexadecimal.decode(item)

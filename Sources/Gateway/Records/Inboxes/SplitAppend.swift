@@ -1,42 +1,49 @@
-// Stores the events of one array, each in its own frame so that each is deduplicated separately.
+// Stores the frames of a request that an inbox has split.
 import GatewayCore
 import NIOCore
 import Wire
 
-/// Sends the records in rounds, and stops after a round with a failure. The sender's retry then stores the rest.
+/// Sends the frames in rounds, and stops after a round with a failure. The sender's retry then stores the rest.
 /// Confined to the request's event loop.
 ///
-/// Invariant: between rounds, `stored` has the results of a prefix of `records`.
+/// Invariant: between rounds, `stored` has the results of a prefix of `frames`.
 final class SplitAppend {
-  struct Record: Sendable {
+  struct Frame: Sendable {
+    enum Sequence: Hashable {
+      case key(String)
+      case shard(Int)
+    }
+
     let shard: Shard
     let draft: FrameDraft
-    let key: String?
+    /// Frames of the same sequence are stored in order.
+    let sequence: Sequence?
   }
 
-  /// Keeps one request from filling the queue of a shard or of a connection to another node.
-  private static let roundRecordsMax = 256
+  /// These keep one request from filling the queue of a shard or of a connection to another node.
+  private static let roundFramesMax = 256
+  private static let roundBytesMax = 2 << 20
 
-  private let records: [Record]
+  private let frames: [Frame]
   private let stream: Stream
   private let request: Request
   private let activity: InboxActivity
   private let completion: (Result<InboxResponse, Problem>) -> Void
   private var stored: [(shard: Int, appended: Appended)] = []
-  /// The quota error, if the records are sent only to find out whether they are duplicates.
+  /// The quota error, if the frames are sent only to find out whether they are duplicates.
   private var quotaProblem: Problem?
 
   init(
-    _ records: [Record], to stream: Stream, for request: Request, _ activity: InboxActivity,
+    _ frames: [Frame], to stream: Stream, for request: Request, _ activity: InboxActivity,
     then completion: @escaping (Result<InboxResponse, Problem>) -> Void
   ) {
-    (self.records, self.stream, self.request) = (records, stream, request)
+    (self.frames, self.stream, self.request) = (frames, stream, request)
     (self.activity, self.completion) = (activity, completion)
   }
 
   func start() {
     do throws(Problem) {
-      try request.holdRoom(for: records.reduce(0) { $0 + $1.draft.byteCount }, in: stream)
+      try request.holdRoom(for: frames.reduce(0) { $0 + $1.draft.byteCount }, in: stream)
     } catch {
       quotaProblem = error
     }
@@ -44,27 +51,30 @@ final class SplitAppend {
   }
 
   private func sendRound() {
-    guard stored.count < records.count else {
+    guard stored.count < frames.count else {
       request.countAppend()
       return completion(.success(receipt))
     }
-    // Calls to another node can overtake each other, so a round has only one of them for each key.
-    var remoteKeys: Set<String> = []
-    let round = records[stored.count...].prefix(Self.roundRecordsMax).prefix { record in
-      guard let key = record.key, request.engine.home(of: record.shard) != .here else {
+    // Calls to another node can overtake each other, so a round has only one of them for each sequence.
+    var remoteSequences: Set<Frame.Sequence> = []
+    var bytes = 0
+    let round = frames[stored.count...].prefix(Self.roundFramesMax).prefix { frame in
+      guard bytes < Self.roundBytesMax else { return false }
+      bytes += frame.draft.byteCount
+      guard let sequence = frame.sequence, request.engine.home(of: frame.shard) != .here else {
         return true
       }
-      return remoteKeys.insert(key).inserted
+      return remoteSequences.insert(sequence).inserted
     }
     let confined = Confined(self, to: request.executor)
     let all = JoinAll<Result<Appended, AppendError>>(round.count) { confined.value.finishRound($0) }
-    for (index, record) in round.enumerated() {
+    for (index, frame) in round.enumerated() {
       var condition = AppendCondition(deadline: request.deadline)
       // As in `Appender.append`, an impossible tail accepts only a duplicate.
       if quotaProblem != nil {
-        condition.expectedTail = record.shard.tail > .zero ? .zero : Offset(UInt64(Int64.max))
+        condition.expectedTail = frame.shard.tail > .zero ? .zero : Offset(UInt64(Int64.max))
       }
-      request.engine.append(record.draft, to: record.shard, if: condition, on: request.executor) {
+      request.engine.append(frame.draft, to: frame.shard, if: condition, on: request.executor) {
         all.finish(index, $0)
       }
     }
@@ -73,15 +83,17 @@ final class SplitAppend {
   private func finishRound(_ results: [Result<Appended, AppendError>]) {
     let gateway = request.loop.gateway
     var problems: [Problem] = []
-    for (record, result) in zip(records[stored.count...], results) {
+    for (frame, result) in zip(frames[stored.count...], results) {
       switch result {
       case .success(let appended):
-        stored.append((record.shard.index, appended))
-        activity.count(isDuplicate: appended.isDuplicate, of: gateway)
+        stored.append((frame.shard.index, appended))
+        for _ in 0..<frame.draft.count {
+          activity.count(isDuplicate: appended.isDuplicate, of: gateway)
+        }
       case .failure(let error):
         problems.append(
           error.standingFor(quotaProblem)
-            ?? Problem(error, by: record.shard, now: gateway.clock.now))
+            ?? Problem(error, by: frame.shard, now: gateway.clock.now))
       }
     }
     // A shard can reply at once, so a direct call could recurse for every round.
@@ -109,9 +121,11 @@ final class SplitAppend {
         ranges.append(next)
       }
     }
+    let count = frames.reduce(0) { $0 + $1.draft.count }
+    // A frame that can be a duplicate has one event.
     let repeated = stored.count(where: \.appended.isDuplicate)
     let body = AppendResponse.text(
-      count: stored.count, isDuplicate: repeated > 0 && repeated == stored.count, ranges,
+      count: count, isDuplicate: repeated > 0 && repeated == count, ranges,
       repeated: repeated, ByteBufferAllocator())
     return InboxResponse(status: 200, headers: Request.json, body: body)
   }
