@@ -4072,13 +4072,10 @@ paths:
         record, and is deduplicated by its `messageId`.
       requestBody:
         required: true
+        description: An object with the events in the array `batch`. `writeKey` is not stored.
         content:
           application/json:
-            schema:
-              type: object
-              properties:
-                batch: { description: The events., type: array, items: { type: object } }
-                writeKey: { description: "The inbox's secret, which is not stored.", type: string }
+            schema: {}
             example: { batch: [{ type: track, event: Signed Up, userId: ada, messageId: m1 }] }
       responses:
         "200":
