@@ -649,6 +649,8 @@ paths:
         A batch is atomic within each shard, but not across shards. If only some shards accept their records, the server
         returns `partly_applied`, and the `shards` field of the error lists the result for each shard. You can then
         retry the request with the same producer headers or idempotency key without creating duplicates.
+        In a cluster, records for one shard that exceed the NATS `max_payload` are stored in several parts, and can also
+        be partly applied.
 
         With `stream=true`, the server appends lines as they arrive. See
         [Upload lines as records](#/paths/~1v1~1streams~1{stream}~1records/put).
@@ -670,10 +672,15 @@ paths:
         - $ref: "#/components/parameters/createExpiresAt"
         - $ref: "#/components/parameters/createIdleTTL"
         - $ref: "#/components/parameters/createCloseAfter"
+        - $ref: "#/components/parameters/appendFormat"
+        - $ref: "#/components/parameters/appendKey"
+        - $ref: "#/components/parameters/appendDeadLetter"
+        - $ref: "#/components/parameters/deduplicate"
       requestBody: &records
         required: true
         description: |
-          The body must contain at least one record. The content type determines how the server interprets it:
+          The body must contain at least one record. The content type determines how the server interprets it, unless
+          the URL has `format` or `split`:
 
           - Other names for NDJSON, such as `application/jsonl`, are also accepted.
           - Other JSON media types, such as `application/ld+json`, are treated as JSON. The media type is stored in the
@@ -711,7 +718,7 @@ paths:
             schema:
               type: array
               minItems: 1
-              maxItems: 10000
+              maxItems: 500000
               allOf: [ { items: { $ref: "#/components/schemas/CloudEvent" } } ]
           application/octet-stream:
             schema: { type: string, format: binary, minLength: 1 }
@@ -1100,6 +1107,10 @@ paths:
         - $ref: "#/components/parameters/contentEncoding"
         - $ref: "#/components/parameters/streamClosed"
         - $ref: "#/components/parameters/streamSeq"
+        - $ref: "#/components/parameters/appendFormat"
+        - $ref: "#/components/parameters/appendKey"
+        - $ref: "#/components/parameters/appendDeadLetter"
+        - $ref: "#/components/parameters/deduplicate"
       requestBody: *records
       responses: *appended
     put:
@@ -5024,8 +5035,46 @@ components:
     split:
       name: split
       in: query
-      description: If the body is a JSON array, append each element as a separate record.
-      schema: { type: boolean, default: false }
+      description: |
+        Appends each element of a JSON array as a separate record. The value is `true` if the body is the array, or a
+        JSON pointer (RFC 6901) to it, in which `*` stands for every element of an enclosing array. The rest of the
+        document is stored in the header `event-envelope` of each record. A body that would be stored as opaque bytes,
+        such as `text/plain`, is parsed as JSON.
+      schema: { anyOf: [{ type: boolean }, { type: string, pattern: "^(/([^/~]|~[01])*)+$" }] }
+    appendFormat:
+      name: format
+      in: query
+      description: |
+        Overrides the content type, for senders that cannot set it. `concatenated` means JSON objects or arrays that
+        follow each other with or without whitespace. `text` stores each line that is not empty as a `text/plain` record.
+      schema: { type: string, enum: [json, ndjson, concatenated, text] }
+    appendKey:
+      name: key
+      in: query
+      description: Replaces the header `Record-Key`, in which `fetch` cannot send characters outside ASCII.
+      schema: { type: string }
+    appendDeadLetter:
+      name: dead_letter
+      in: query
+      description: |
+        A stream for the records that are invalid JSON, are too large or lack their key. The other records are appended,
+        and the response counts both. The token needs the scope `streams:append` for both streams. A missing dead-letter
+        stream is created under the same conditions as the stream itself.
+
+        A dead letter has the headers `millrace-stream`, `millrace-reason` (an error code) and `millrace-error`, and in a
+        batch `millrace-line` or `millrace-index`. An oversized value is cut into consecutive records with the headers
+        `millrace-part` and `millrace-parts`.
+
+        This parameter applies to JSON, NDJSON and the values of `format`. It cannot be combined with `stream=true`,
+        `If-Match`, `Stream-Seq` or `Stream-Closed`.
+      schema: { type: string, pattern: "^[A-Za-z0-9][A-Za-z0-9._~-]{0,254}$" }
+    deduplicate:
+      name: deduplicate
+      in: query
+      description: |
+        Set to `body` to derive an idempotency key from the request, for senders that cannot set `Idempotency-Key`. An
+        identical request within ten minutes is then a duplicate.
+      schema: { type: string, enum: [body] }
     from:
       name: from
       in: query
@@ -5251,8 +5300,10 @@ components:
     contentEncoding:
       name: Content-Encoding
       in: header
-      description: Set to `gzip` if the body is compressed. Size limits apply to the decompressed body.
-      schema: { enum: [gzip, x-gzip, identity, ""] }
+      description: |
+        Set to `gzip` or `zstd` if the body is compressed. Size limits apply to the decompressed body. Streaming uploads
+        accept only `gzip`.
+      schema: { enum: [gzip, x-gzip, zstd, identity, ""] }
 
   headers:
     ViewState:
@@ -7024,7 +7075,7 @@ components:
         records:
           type: array
           minItems: 1
-          maxItems: 10000
+          maxItems: 500000
           items: { $ref: "#/components/schemas/NewRecord" }
     NewRecord:
       type: object
@@ -7071,7 +7122,17 @@ components:
       type: object
       required: [appended, duplicate, ranges]
       properties:
-        appended: { description: The number of records. It is 0 only for an upload that contained no records., type: integer, minimum: 0 }
+        appended:
+          description: The number of records. It is 0 only for an empty upload, or if all records are dead letters.
+          type: integer
+          minimum: 0
+        dead_lettered:
+          description: With `dead_letter`, the number of records that are in the dead-letter stream instead.
+          type: integer
+          minimum: 0
+        hint:
+          description: Advice for a request that was probably meant differently, such as a Kafka REST Proxy batch.
+          type: string
         repeated:
           description: |
             For an upload with an `Idempotency-Key`, the number of records that an earlier request had already appended.
@@ -7084,7 +7145,8 @@ components:
           type: boolean
         ranges:
           description: |
-            The offset range in each shard. For an upload, a range can also include records from other requests.
+            The offset range in each shard, or several for a batch that was stored in parts. For an upload,
+            a range can also include records from other requests.
           type: array
           items:
             type: object

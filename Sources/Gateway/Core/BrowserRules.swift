@@ -6,7 +6,8 @@ import Wire
 /// - The Origin must be this server or a configured origin.
 /// - Without authentication, the Host must be a loopback name, which prevents DNS rebinding.
 /// - Form content types are rejected, because browsers send them without a preflight request. A route that
-///   changes nothing can opt out of this rule.
+///   changes nothing can opt out of this rule. So can an append whose URL names the real format, unless another
+///   site may have caused it.
 package struct BrowserRules: Sendable {
   private let origins: Set<String>
   private let patterns: [OriginPattern]
@@ -36,7 +37,7 @@ package struct BrowserRules: Sendable {
       }
       switch name.utf8.count {
       case 6 where name == "origin": try checkOrigin(value, head)
-      case 12 where name == "content-type": try checkType(value, route)
+      case 12 where name == "content-type": try checkType(value, head, route)
       default: break
       }
     }
@@ -68,19 +69,28 @@ package struct BrowserRules: Sendable {
     }
   }
 
-  private func checkType(_ contentType: String, _ route: Route?) throws(Problem) {
+  private func checkType(
+    _ contentType: String, _ head: RequestHead, _ route: Route?
+  ) throws(Problem) {
     guard contentType != "application/json" else { return }
     let type = MediaType(contentType)
     let isRejected =
       type.isURLEncodedForm
       ? route?.traits.contains(.acceptsForm) != true : type.essence == "multipart/form-data"
     guard isRejected else { return }
+    let isAppend = route?.traits.contains(.acceptsOpenBody) == true && head.method == "POST"
+    if isAppend, type.isURLEncodedForm, AppendField.overridesContentType(head.query),
+      !CrossSiteRule.mayBeForeign(head)
+    {
+      return
+    }
     throw Problem(
       .unsupportedMediaType,
       "Form content types are not accepted; curl -d sends one by default. Use curl --json for "
         + "JSON, or --data-binary with Content-Type: application/x-ndjson for one JSON value per "
         + "line. For other data, send its own Content-Type, such as text/plain, which must match "
-        + "the stream's if it has one. For a request without a body, use curl -X POST without -d.",
+        + "the stream's if it has one. For a request without a body, use curl -X POST without -d."
+        + (isAppend ? " If the sender cannot set the header, add format=ndjson to the URL." : ""),
       facts: [("content_type", .text(contentType)), ("hint", .text("curl --json"))])
   }
 

@@ -141,17 +141,19 @@ extension OpenedStore {
     }
   }
 
-  /// Warns if NATS cannot store every request that the settings allow, and whenever its storage becomes low.
+  /// Warns if NATS cannot store large requests atomically, and whenever its storage becomes low.
   private static func logLimits(
     of logs: JetStreamLogs, _ configuration: Configuration, _ logger: Logger
   ) {
     // Keys that are copied out of the values can double the size of a body.
-    let neededBytes = min(2 * configuration.bodyBytesMax, 64 << 20)
+    // The default is meant for log shippers, whose batches can be stored in parts.
+    let isDefault = configuration.bodyBytesMax == Configuration().bodyBytesMax
+    let neededBytes = isDefault ? 8 << 20 : min(2 * configuration.bodyBytesMax, 64 << 20)
     if neededBytes > logs.messageBytesMax {
       logger.warning(
         """
-        NATS max_payload is too small for --body-bytes-max, so large appends can be rejected with \
-        413; set max_payload: \((neededBytes + (1 << 20) - 1) >> 20)MB on every NATS server
+        NATS max_payload is too small for --body-bytes-max, so large appends are stored in parts \
+        or rejected with 413; set max_payload: \((neededBytes + (1 << 20) - 1) >> 20)MB on every NATS server
         """,
         metadata: [
           "max_payload": "\(logs.messageBytesMax)",

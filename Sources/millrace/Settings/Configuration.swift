@@ -97,12 +97,12 @@ struct Configuration: Sendable, Equatable {
     .bytes(
       "body-bytes-max", "Maximum size of a request body after decompression.", \.bodyBytesMax,
       in: 1...64 << 20))
-  var bodyBytesMax: Int = 4 << 20
+  var bodyBytesMax: Int = 16 << 20
   @Declared(
     .count(
       "batch-records-max", "Maximum number of records in one append request.", \.batchRecordsMax,
       in: 1...1_000_000))
-  var batchRecordsMax: Int = 10_000
+  var batchRecordsMax: Int = 500_000
   @Declared(
     .bytes(
       "header-bytes-max", "Maximum total size of the request line and headers.", \.headerBytesMax,

@@ -155,7 +155,7 @@ def test_gzip_is_inflated_and_its_limit_holds_for_the_inflated_size(server, stre
     packed = gzip.compress(b'{"a":1}\n' * 100)
     headers = {"Content-Type": "application/x-ndjson", "Content-Encoding": "gzip"}
     assert server.append(stream, packed, headers, raw=True).json["appended"] == 100
-    bomb = gzip.compress(b"1\n" * (4 << 20))
+    bomb = gzip.compress(b"1\n" * (9 << 20))
     problem(server.append(stream, bomb, headers, raw=True), 413, "body_too_large")
     problem(server.append(stream, packed[:-9], headers, raw=True), 400, "bad_encoding")
     headers["Content-Encoding"] = "br"
@@ -202,9 +202,9 @@ def test_limits_are_named(server, stream):
     document = problem(server.append(stream, big, raw=True), 413, "record_too_large")
     assert str(1 << 20) in json.dumps(document)
     problem(
-        server.append(stream, b"1\n" * 10_001, {"Content-Type": "application/x-ndjson"}, raw=True),
+        server.append(stream, b"1\n" * 500_001, {"Content-Type": "application/x-ndjson"}, raw=True),
         413, "batch_too_large")
-    answer = server.append(stream, b'"' + b"x" * (5 << 20) + b'"', raw=True)
+    answer = server.append(stream, b'"' + b"x" * (17 << 20) + b'"', raw=True)
     problem(answer, 413, "body_too_large")
     assert server.read(stream).json["records"] == []
 

@@ -3,6 +3,7 @@
 import concurrent.futures
 import contextlib
 import json
+import random
 import shutil
 import signal
 import subprocess
@@ -11,7 +12,8 @@ import pytest
 
 from asking import is_whole, until
 from support.scripted_source import record, register, state
-from support.server import BINARY, Server, free_port
+from support.server import BINARY, Server, drawn_seed, free_port
+from support.shipped_batches import Model
 
 MIB = 1 << 20
 NDJSON = {"Content-Type": "application/x-ndjson"}
@@ -131,13 +133,30 @@ def test_a_request_whose_keys_double_its_size_is_accepted(store):
     assert node.request("POST", "/v1/streams/keyed/records?key_pointer=/key", body, NDJSON).status == 200
 
 
-def test_max_payload_decides_the_largest_request(store):
+def test_max_payload_decides_the_largest_atomic_request(store):
     node = store.start(max_payload="10MB").node("--body-bytes-max", "12MiB")
     assert "max_payload" in node.log_text()
     node.create("large", {"shards": 1})
     assert node.append_lines("large", ["x" * 1_000_000] * 9).status == 200
-    response = node.append_lines("large", ["x" * 1_000_000] * 12)
+    response = node.append_lines("large", ["x" * 1_000_000] * 12, {"If-Match": '"9"'}, shard=0)
     assert (response.status, "max_payload" in response.json["detail"]) == (413, True)
+
+
+def test_a_backlog_above_max_payload_is_stored_in_parts_exactly_once(store):
+    node = store.start(max_payload="8MB").node()
+    assert "max_payload" not in node.log_text()
+    rng = random.Random(drawn_seed())
+    model = Model(node, "logs").create(shards=2)
+    for count, padding in (5, 0), (1000, 10_000), (5, 0):
+        model.send_random(rng, count, padding)
+    model.check()
+    node.create("large", {"shards": 1})
+    lines, key = [f"{number}" + "x" * 1_000_000 for number in range(10)], {"Idempotency-Key": "once"}
+    first = node.append_lines("large", lines, key).json
+    assert first == {"appended": 10, "duplicate": False, "ranges": [{"shard": 0, "start": "0", "end": "10"}]}
+    assert node.append_lines("large", lines, key).json == {**first, "duplicate": True}
+    assert node.append_lines("large", lines[::-1], key).json["code"] == "idempotency_mismatch"
+    assert [record["value"] for record in node.read_all("large")] == lines
 
 
 def test_a_source_sends_more_than_one_message_between_states(store, tmp_path):

@@ -64,7 +64,7 @@ def test_the_python_client_loads_many_events(server, name):
 def test_a_batch_is_limited_only_by_its_size_and_every_reader_gets_it(server, name):
     stream, batch = Durable(server, name, JSON), list(range(60_000))
     stream.create()
-    assert code(server.append(name, batch, query="?split=true")) == (413, "batch_too_large")
+    assert code(server.append(name, [0] * 500_001, query="?split=true")) == (413, "batch_too_large")
     assert code(stream.request("POST", json.dumps(batch)[:-1] + ",]")) == (400, "bad_json")
     path = f"/v1/streams/{name}/records"
     with stream.events() as events, contextlib.closing(EventReader(server, f"{path}?where=_offset%3E0")) as filtered:

@@ -18,7 +18,7 @@ from .channel import CONGESTED, FAST, HANG_SECONDS, Endpoint, Pace
 from .messages import Client, HangError, Request
 from .model import StreamModel, Write
 from .reads import BOUNDED_FORMATS, LIVE_FORMATS, MergedRead, Read, Record, check_all_records
-from .sizes import BODY_BYTES_MAX, BOUNDARIES, RECORD_BYTES_MAX, near_boundary
+from .sizes import BOUNDARIES, LARGE_BODY_BYTES, RECORD_BYTES_MAX, near_boundary
 from .transports import TRANSPORTS, connect
 
 SEED_OFFSETS = range(int(os.environ.get("SEEDS") or 1))
@@ -165,7 +165,7 @@ def _pull_everything(server: Server, client: Client, model: StreamModel, rng: ra
 def run_boundary_sweep(server: Server, endpoint: Endpoint, transport: str) -> None:
     """Sends a body of every boundary size, and one byte less and more. Reads each back as a body of the same size."""
     rng = random.Random(transport)
-    sizes = [boundary + delta for boundary in BOUNDARIES for delta in (-1, 0, 1)] + [BODY_BYTES_MAX]
+    sizes = [boundary + delta for boundary in BOUNDARIES for delta in (-1, 0, 1)] + [LARGE_BODY_BYTES]
     with temporary_stream(server) as model, connect(transport, endpoint) as client:
         batch = [writes.lines(model, 0, writes.json_values(rng, size, 100_000)) for size in sizes]
         responses = client.exchange([write.request for write in batch])

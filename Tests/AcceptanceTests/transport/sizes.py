@@ -4,7 +4,7 @@ import random
 from collections.abc import Iterator
 
 RECORD_BYTES_MAX = 1 << 20
-BODY_BYTES_MAX = 4 << 20
+LARGE_BODY_BYTES = 4 << 20
 
 BOUNDARIES = (
     2 << 10,  # the first socket read; the largest cached request head

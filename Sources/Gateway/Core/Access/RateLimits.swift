@@ -137,9 +137,10 @@ extension Gateway {
       access.scopes.allow(.appendToStreams, on: name)
     else { return }
     // A retry of a stored append must succeed even if the stream is now full.
-    let isDeduplicated = ["idempotency-key", "producer-id"].contains {
-      head.sharedHeaders[$0] != nil
-    }
+    let isDeduplicated =
+      ["idempotency-key", "producer-id"].contains {
+        head.sharedHeaders[$0] != nil
+      } || head.query?.contains("deduplicate=body") == true
     let now = clock.monotonic
     try quota.check(early: now) { () throws(Quota.Refusal) in
       try quota.admit(bytes: 1, readsMuch: false, isComing: true, at: now)

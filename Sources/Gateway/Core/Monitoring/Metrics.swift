@@ -16,6 +16,7 @@ package final class LoopMetrics: Sendable {
     var responses: [Int]
     var appendLatency = LatencyHistogram()
     var recordsRead = 0
+    var deadLetters = 0
     /// The records that were sent to all kinds of readers, and their encoded size.
     var served = (records: 0, bytes: 0)
     /// The number of open responses of each kind.
@@ -59,6 +60,8 @@ package final class LoopMetrics: Sendable {
       $0.appendLatency.record(duration, count: count)
     }
   }
+
+  package func countDeadLetters(_ count: Int) { counts.withLock { $0.deadLetters += count } }
 
   package func countRead(records: Int) { counts.withLock { $0.recordsRead += records } }
 
@@ -118,6 +121,10 @@ package final class GatewayMetrics: Sendable {
           "millrace_append_duration_seconds",
           "Time from receiving a complete append request to acknowledging it as durable.",
           appends),
+        MetricSample(
+          "millrace_append_dead_letters_total", .counter,
+          "Invalid records that appends stored in a dead-letter stream.",
+          value: Double(all.reduce(0) { $0 + $1.deadLetters })),
         MetricSample(
           "millrace_records_read_total", .counter, "Records returned to readers.",
           value: Double(all.reduce(0) { $0 + $1.recordsRead })),

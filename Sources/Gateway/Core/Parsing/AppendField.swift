@@ -1,4 +1,4 @@
-// Recognizes the headers and the query parameter that affect an append.
+// Recognizes the headers and the query parameters that affect an append.
 
 package enum AppendField {
   case ifMatch, key, producerID, traceParent, contentType, producerSequence, producerEpoch
@@ -40,6 +40,13 @@ package enum AppendField {
       isJSON = true
     }
     return isJSON
+  }
+
+  /// Whether the query says how to parse the body, whatever its content type.
+  static func overridesContentType(_ query: String?) -> Bool {
+    query?.split(separator: "&").contains {
+      $0.hasPrefix("format=") || $0.hasPrefix("split=") && $0 != "split=false"
+    } ?? false
   }
 
   /// Whether the query has `stream=true`. A PUT streams even without it.

@@ -71,24 +71,35 @@ extension RequestLimits {
   package func inflated(
     _ body: ByteBuffer, encoding: String?, bytesMax: Int
   ) throws(Problem) -> ByteBuffer {
-    guard try Self.isCompressed(encoding) else {
+    switch try Self.coding(encoding) {
+    case .identity:
       guard body.readableBytes <= bytesMax else { throw Problem(bodyOver: self, bytesMax) }
       return body
-    }
-    do throws(GzipFault) {
-      return try Gzip.inflate(body, limit: bytesMax)
-    } catch .tooLarge {
-      throw Problem(bodyOver: self, bytesMax)
-    } catch {
-      throw .invalidGzip
+    case .zstd:
+      guard let plain = try ZstdDecoder.decompress(body, bytesMax: bytesMax) else {
+        throw Problem(bodyOver: self, bytesMax)
+      }
+      return plain
+    case .gzip:
+      do throws(GzipFault) {
+        return try Gzip.inflate(body, limit: bytesMax)
+      } catch .tooLarge {
+        throw Problem(bodyOver: self, bytesMax)
+      } catch {
+        throw .invalidGzip
+      }
     }
   }
 
-  package static func isCompressed(_ encoding: String?) throws(Problem) -> Bool {
+  package enum Coding { case identity, gzip, zstd }
+
+  /// Parses the header `Content-Encoding`.
+  package static func coding(_ encoding: String?) throws(Problem) -> Coding {
     switch encoding?.trimmed().lowercased() {
-    case nil, "", "identity": return false
-    case "gzip", "x-gzip": return true
-    case .some(let other): throw Problem(unsupportedEncoding: other)
+    case nil, "", "identity": .identity
+    case "gzip", "x-gzip": .gzip
+    case "zstd": .zstd
+    case .some(let other): throw Problem(unsupportedEncoding: other, supported: "gzip, zstd")
     }
   }
 }
@@ -135,12 +146,12 @@ extension Problem {
       facts: [("position", .text(String(error.position)))])
   }
 
-  init(unsupportedEncoding name: String) {
+  package init(unsupportedEncoding name: String, supported: String) {
     self.init(
       .unsupportedEncoding,
-      "The content encoding \(name) is not supported. Use gzip or no encoding.",
+      "The content encoding \(name) is not supported here. Use \(supported) or no encoding.",
       facts: [("content_encoding", .text(name))])
-    headers = [("accept-encoding", "gzip")]
+    headers = [("accept-encoding", supported)]
   }
 
   fileprivate init(bodyOver limits: RequestLimits, _ bytesMax: Int) {

@@ -7,6 +7,10 @@ import Wire
 enum AppendFormat: Equatable {
   case json
   case ndjson
+  /// JSON values that follow each other with or without whitespace.
+  case concatenated
+  /// One text record per line.
+  case textLines
   case envelope
   case event
   case eventBatch
@@ -101,18 +105,23 @@ enum AppendFormat: Equatable {
   var isSingle: Bool {
     switch self {
     case .json, .event, .binaryEvent, .opaque: true
-    case .ndjson, .envelope, .eventBatch: false
+    case .ndjson, .concatenated, .textLines, .envelope, .eventBatch: false
     }
   }
 
   /// Whether the body is a form of JSON, and so must be UTF-8.
-  var isText: Bool { self != .opaque && self != .binaryEvent }
+  var isText: Bool { self != .opaque && self != .binaryEvent && self != .textLines }
+
+  /// Whether the body consists of the records' JSON values, without keys or attributes.
+  var hasJSONValues: Bool { self == .json || self == .ndjson || self == .concatenated }
 
   /// The description of the format in error messages.
   var name: String {
     switch self {
     case .json: "JSON"
     case .ndjson: "NDJSON"
+    case .concatenated: "concatenated JSON"
+    case .textLines: "lines of text"
     case .envelope: "a list of records"
     case .event, .binaryEvent: "a CloudEvent"
     case .eventBatch: "a batch of CloudEvents"
@@ -138,6 +147,7 @@ package struct AppendBody {
     case .json where isSplit: try readElements(bytes, into: &partitioner)
     case .json: try readJSON(bytes, into: &partitioner)
     case .ndjson: try readLines(bytes, into: &partitioner)
+    case .concatenated, .textLines: preconditionFailure("only BatchReader parses \(format.name)")
     case .envelope:
       var reader = try EnvelopeParser(bytes, limits, contentType: headers.contentType)
       try reader.read(into: &partitioner)
@@ -269,13 +279,28 @@ package struct AppendBody {
 
   // MARK: Key extraction
 
-  /// Identifies a record in the error about its key. The text is built only if there is an error.
+  /// Identifies a record in an error. The text is built only if there is an error.
   enum Location {
     case onlyRecord
     /// The index of a record in a batch.
     case record(Int)
     /// The line number in an upload, starting at 1.
     case line(Int)
+
+    /// Adds the location to an error about one record.
+    func locating(_ problem: Problem) -> Problem {
+      var problem = problem
+      switch self {
+      case .onlyRecord: break
+      case .record(let index):
+        problem.detail = "Record \(index): \(problem.detail)"
+        problem.facts.append(("record", .number(index)))
+      case .line(let number):
+        problem.detail = "Line \(number): \(problem.detail)"
+        problem.facts.append(("line", .number(number)))
+      }
+      return problem
+    }
 
     fileprivate func keyNotFound(_ reason: String) -> Problem {
       switch self {

@@ -30,10 +30,11 @@ package enum AppendHandlers {
       _ = try UploadOptions(request, to: placeholder, nil)
       return try create(request)
     }
-    let input = try Input(request, Appender(request, to: placeholder, shard: nil))
+    let input = try AppendInput(request, Appender(request, to: placeholder, shard: nil))
     try request.withBody(longFrom: TransportLimits.longBodyBytes) { () throws(Problem) in
-      _ = try parse(input)
-    } then: { request, _ throws(Problem) in
+      try input.parse().deadLetters?.stream
+    } then: { request, deadLetterStream throws(Problem) in
+      if let deadLetterStream { try DeadLetterStream.authorize(deadLetterStream, for: request) }
       try create(request)
     }
   }
@@ -58,60 +59,68 @@ package enum AppendHandlers {
     if isUpload(request) {
       return try StreamingUpload.begin(request, to: stream, shard: shard)
     }
-    let input = try Input(request, appender)
+    let input = try AppendInput(request, appender)
     guard request.exchange.hasLongBody else {
-      let parsed = Result { () throws(Problem) in try parse(input, pool: request.loop.frames) }
-      return try submit(parsed, input, to: appender)
+      let parsed = Result { () throws(Problem) in try input.parse(pool: request.loop.frames) }
+      return try submit(parsed, input, to: appender, for: request)
     }
     request.offload { () throws(Problem) in
-      try parse(input)
+      try input.parse()
     } then: { request, parsed in
-      do throws(Problem) { try submit(parsed, input, to: appender) } catch { request.fail(error) }
+      do throws(Problem) {
+        try submit(parsed, input, to: appender, for: request)
+      } catch {
+        request.fail(error)
+      }
     }
   }
-
-  /// The parts of a request that parsing needs, which can be passed to another thread.
-  private final class Input: Sendable {
-    let body: ByteBuffer
-    let query: String?
-    let headers: AppendHeaders
-    let target: AppendTarget
-
-    init(_ request: Request, _ appender: Appender) throws(Problem) {
-      body = request.exchange.body
-      query = request.head.query
-      headers = try AppendHeaders(request.head.sharedHeaders)
-      target = appender.target(advancesRotation: headers.key == nil && !headers.isDeduplicated)
-    }
-  }
-
-  /// `opaqueType` is the content type of a value that is stored as bytes, which the response points out.
-  private typealias Parsed = (batch: AppendBatch, opaqueType: String?)
 
   private static func submit(
-    _ parsed: Result<Parsed, Problem>, _ input: Input, to appender: Appender
+    _ parsed: Result<ParsedAppend, Problem>, _ input: AppendInput, to appender: Appender,
+    for request: Request
   ) throws(Problem) {
     do throws(Problem) {
-      let (batch, opaqueType) = try parsed.get()
-      if batch.closesStream {
-        return try appender.append(batch) {
-          respond($0, $1, opaqueType: opaqueType, isClosed: true)
-        }
+      let parsed = try parsed.get()
+      guard let batch = parsed.batch, parsed.laterParts.isEmpty, parsed.deadLetters == nil else {
+        return try submitSequence(parsed, input, to: appender, for: request)
       }
+      let (opaqueType, hint, isClosed) = (parsed.opaqueType, parsed.hint, batch.closesStream)
       // A closure that captures nothing needs no allocation.
-      guard let opaqueType else { return try appender.append(batch) { respond($0, $1) } }
-      try appender.append(batch) { respond($0, $1, opaqueType: opaqueType) }
-    } catch {
-      if !error.retryable, let producer = try? input.headers.producer(input.target.limits) {
-        appender.skip(producer)
+      guard opaqueType != nil || hint != nil || isClosed || parsed.memory != nil else {
+        return try appender.append(batch) { respond($0, $1) }
       }
+      try appender.append(batch) { [memory = parsed.memory] in
+        respond($0, $1, opaqueType: opaqueType, hint: hint, isClosed: isClosed)
+        withExtendedLifetime(memory) {}
+      }
+    } catch {
+      if !error.retryable { skipProducer(of: input, appender) }
       throw error
     }
   }
 
+  private static func submitSequence(
+    _ parsed: ParsedAppend, _ input: AppendInput, to appender: Appender, for request: Request
+  ) throws(Problem) {
+    guard let name = parsed.deadLetters?.stream else {
+      return try AppendSequence(parsed, to: appender, deadLetterStream: nil, for: request).start()
+    }
+    try DeadLetterStream.find(name, for: request) { request, stream throws(Problem) in
+      let sequence = try AppendSequence(
+        parsed, to: appender, deadLetterStream: stream, for: request)
+      if parsed.batch == nil { skipProducer(of: input, appender) }
+      sequence.start()
+    }
+  }
+
+  /// Keeps the producer's next request from waiting for this one, which stores nothing in the stream.
+  private static func skipProducer(of input: AppendInput, _ appender: Appender) {
+    if let producer = try? input.headers.producer(input.target.limits) { appender.skip(producer) }
+  }
+
   private static func respond(
     _ request: Request, _ result: Result<AppendReceipt, Problem>, opaqueType: String? = nil,
-    isClosed: Bool = false
+    hint: String? = nil, isClosed: Bool = false
   ) {
     let loop = request.loop
     switch result {
@@ -119,7 +128,7 @@ package enum AppendHandlers {
     case .success(.shard(let index, let appended)):
       AppendResponse.write(
         count: appended.recordCount, isDuplicate: appended.isDuplicate,
-        CollectionOfOne((index, appended.offsets)), opaqueType: opaqueType,
+        CollectionOfOne((index, appended.offsets)), opaqueType: opaqueType, hint: hint,
         isClosed: isClosed, over: &loop.appendResponse)
       request.respond(200, Request.json, loop.appendResponse)
     case .success(.shards(let shards)):
@@ -129,115 +138,6 @@ package enum AppendHandlers {
         shards.map { ($0.shard, $0.appended.offsets) }, isClosed: isClosed, loop.allocator)
       request.respond(200, Request.json, text)
     }
-  }
-
-  // MARK: Parsing
-
-  /// - Parameter pool: The event loop's pool, if this is called on that loop.
-  private static func parse(_ input: Input, pool: FramePool? = nil) throws(Problem) -> Parsed {
-    let stream = input.target.stream
-    let closes = try input.headers.closesStream()
-    let sequence = try input.headers.streamSequenceBytes(
-      isSingleShard: input.target.shard != nil || stream.shards.count == 1)
-    // A body of another type is reported as such, not by the errors that parsing it would give.
-    if !stream.acceptsJSON { try stream.checkContentType(input.headers.contentType) }
-    var parsed = try parseRecords(input, pool)
-    try stream.checkContentType(
-      input.headers.contentType,
-      isJSON: parsed.batch.drafts.allSatisfy { !$0.draft.flags.contains(.opaque) })
-    parsed.batch.mark(closes: closes, streamSequence: sequence)
-    return parsed
-  }
-
-  private static func parseRecords(_ input: Input, _ pool: FramePool?) throws(Problem) -> Parsed {
-    let query = try input.query.map { raw throws(Problem) in
-      try Query(
-        raw,
-        known: input.target.shard == nil
-          ? CreateOnAppend.known : ["key_pointer", "split", "stream"])
-    }
-    try CreateOnAppend.check(query)
-    if try query?.flag("stream") == true {
-      throw Query.invalid("stream", "Write stream=true literally, without percent-encoding.")
-    }
-    var headers = input.headers
-    let (target, limits) = (input.target, input.target.limits)
-    var body = try limits.inflated(
-      input.body, encoding: headers.contentEncoding, bytesMax: limits.bodyBytesMax)
-    let format = try AppendFormat(headers, body)
-    if format.isText { try body.skipByteOrderMark() }
-    guard body.readableBytes > 0 || format == .binaryEvent else {
-      throw try headers.closesStream() ? AppendBody.emptyClose : AppendBody.empty
-    }
-    let isSplit = try isSplit(query, format)
-    if !format.isSingle || isSplit {
-      try headers.rejectSingleRecordHeaders(isSplit ? "an array with split=true" : format.name)
-    }
-    let keyPointer = try keyPointer(query, format, headers)
-    let expectedTail = try expectedTail(headers, target.shard)
-    let extras = try headers.extras(
-      for: body, keyPointer: keyPointer,
-      shard: target.stream.shards.count > 1 ? target.shard?.index : nil, limits)
-    if format.isSingle, !isSplit { headers.propagateTrace(limits) }
-    if format == .json, !isSplit {
-      headers.recordJSONType(limits)
-      if keyPointer == nil, headers.recordHeaders.isEmpty {
-        let batch = try target.batch(
-          json: body, key: headers.key, extras: extras, expectedTail: expectedTail, pool: pool)
-        return (batch, nil)
-      }
-    }
-    let parser = AppendBody(
-      format: format, headers: headers, keyPointer: keyPointer, isSplit: isSplit, limits: limits)
-    let batch = try target.batch(
-      key: headers.key, extras: extras, expectedTail: expectedTail, bytesHint: body.readableBytes
-    ) { partitioner throws(Problem) in
-      try body.withUnsafeReadableBytes { bytes throws(Problem) in
-        try parser.read(bytes, into: &partitioner)
-      }
-    }
-    return (batch, format == .opaque ? headers.contentType ?? AppendBody.unknownType : nil)
-  }
-
-  private static func isSplit(_ query: Query?, _ format: AppendFormat) throws(Problem) -> Bool {
-    guard let isSplit = try query?.flag("split") else { return false }
-    guard format == .json || !isSplit else {
-      throw Query.invalid(
-        "split", "This parameter applies only to a JSON array, not to \(format.name).")
-    }
-    return isSplit
-  }
-
-  static func keyPointer(
-    _ query: Query?, _ format: AppendFormat, _ headers: AppendHeaders
-  ) throws(Problem) -> JSONPointer? {
-    guard let text = query?["key_pointer"] else { return nil }
-    guard format == .json || format == .ndjson else {
-      throw Query.invalid(
-        "key_pointer", "This parameter applies only to JSON and NDJSON, not to \(format.name).")
-    }
-    guard headers.key == nil else {
-      throw Query.invalid(
-        "key_pointer", "This parameter cannot be combined with the Record-Key header.")
-    }
-    guard let pointer = JSONPointer(text) else {
-      throw Query.invalid(
-        "key_pointer", "The value must be a JSON pointer (RFC 6901) such as /user/id.")
-    }
-    return pointer
-  }
-
-  private static func expectedTail(
-    _ headers: AppendHeaders, _ shard: Shard?
-  ) throws(Problem) -> Offset? {
-    let tail = try headers.expectedTail()
-    guard shard != nil || tail == nil else {
-      throw Problem.invalidHeader(
-        "if-match",
-        "A conditional append applies to one shard. Append to "
-          + "/v1/streams/{stream}/shards/{shard}/records.")
-    }
-    return tail
   }
 }
 

@@ -18,6 +18,10 @@ package struct AppendHeaders {
   var ifMatch: String?
   var streamClosed: String?
   var streamSequence: String?
+  /// Whether the digest of the request serves as its idempotency key.
+  var deduplicatesBody = false
+  /// The query parameters that change how the body is divided into records, for the digest.
+  var parsing: String?
   /// The W3C Trace Context header.
   private var traceParent: String?
 
@@ -108,6 +112,7 @@ package struct AppendHeaders {
   /// Whether the request has producer headers or an idempotency key.
   var isDeduplicated: Bool {
     producerID != nil || producerEpoch != nil || producerSequence != nil || idempotencyKey != nil
+      || deduplicatesBody
   }
 
   /// Returns the deduplication metadata that every frame of the request carries.
@@ -119,9 +124,10 @@ package struct AppendHeaders {
     if let idempotencyKey {
       try Self.check(idempotencyKey, "idempotency-key", limits)
     }
+    let digest = digest(of: body, keyPointer: keyPointer, shard: shard)
     return FrameExtras(
-      producer: try producer(limits), idempotencyKey: idempotencyKey,
-      digest: digest(of: body, keyPointer: keyPointer, shard: shard))
+      producer: try producer(limits),
+      idempotencyKey: deduplicatesBody ? digest.internalKey : idempotencyKey, digest: digest)
   }
 
   /// Hashes the decompressed body and all other inputs of the records. The digest distinguishes a retry from a
@@ -149,6 +155,7 @@ package struct AppendHeaders {
     }
     add("content-type", contentType)
     add("key_pointer", keyPointer?.description)
+    add("parsing", parsing)
     add("shard", shard.map(String.init))
     add("record-key", key)
     add("stream-closed", streamClosed?.lowercased() == "true" ? "true" : nil)

@@ -51,12 +51,16 @@ package struct AppendTarget: Sendable {
     key: String? = nil, extras: FrameExtras = .none, expectedTail: Offset? = nil, bytesHint: Int,
     _ fill: (inout RecordPartitioner) throws(Problem) -> Void
   ) throws(Problem) -> AppendBatch {
-    var partitioner = RecordPartitioner(
-      stream, defaultShard: defaultShard(key: key, extras), isFixed: shard != nil, extras: extras,
-      limits: limits, bytesHint: bytesHint)
+    var partitioner = partitioner(key: key, extras: extras, bytesHint: bytesHint)
     try fill(&partitioner)
     assert(partitioner.count > 0, "the caller must reject an append without records")
     return batch(of: partitioner.finish(), extras, expectedTail)
+  }
+
+  func partitioner(key: String?, extras: FrameExtras, bytesHint: Int) -> RecordPartitioner {
+    RecordPartitioner(
+      stream, defaultShard: defaultShard(key: key, extras), isFixed: shard != nil, extras: extras,
+      limits: limits, bytesHint: bytesHint)
   }
 
   /// Builds a batch from one JSON value without headers. This is faster than using a partitioner.
@@ -74,7 +78,7 @@ package struct AppendTarget: Sendable {
     return batch(of: [(shard ?? stream.shards[0], draft)], draft.extras, nil)
   }
 
-  private func batch(
+  func batch(
     of drafts: [(shard: Shard, draft: FrameDraft)], _ extras: FrameExtras, _ expectedTail: Offset?
   ) -> AppendBatch {
     assert(expectedTail == nil || shard != nil, "an expected tail applies to one shard")

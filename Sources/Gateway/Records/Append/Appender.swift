@@ -64,22 +64,40 @@ package struct Appender {
   /// Reserves storage quota for `batch` and appends it.
   /// - Throws: `quota_full`, in which case `completion` is not called.
   func append(_ batch: AppendBatch, then completion: @escaping Completion) throws(Problem) {
-    try stream.checkRows(batch.drafts)
+    send(batch, quotaProblem: try admit(CollectionOfOne(batch)), then: completion)
+  }
+
+  /// Checks that the stream can take `batches`, and reserves storage quota for them in `Request.quotaHold`.
+  /// - Returns: The quota error, if the batches must still be sent to find out whether they are duplicates. A retry of
+  ///   a stored request must succeed even when the quota is full.
+  /// - Throws: `quota_full`
+  func admit(_ batches: some Collection<AppendBatch>) throws(Problem) -> Problem? {
+    for batch in batches { try stream.checkRows(batch.drafts) }
+    // A stream that is full can still be closed.
+    if batches.first?.drafts[0].draft.count == 0 { return nil }
+    do throws(Problem) {
+      try request.holdRoom(for: batches.reduce(0) { $0 + $1.byteCount }, in: stream)
+      return nil
+    } catch {
+      guard batches.allSatisfy({ $0.drafts.allSatisfy { $0.draft.extras.digest != nil } }) else {
+        throw error
+      }
+      return error
+    }
+  }
+
+  /// Appends a batch that `admit` has accepted.
+  func send(_ batch: AppendBatch, quotaProblem: Problem?, then completion: @escaping Completion) {
     var batch = batch
     let groups = request.loop.appendGroups
     for (shard, _) in batch.drafts { groups.send(shard) }
     let pending = PendingAppend(
       request: request, stream: stream,
       completion: batch.closesStream ? closingOtherShards(then: completion) : completion)
-    // A stream that is full can still be closed.
-    if batch.drafts[0].draft.count == 0 { return pending.claimKey(for: batch) }
-    do throws(Problem) {
-      try request.holdRoom(for: batch.drafts.reduce(0) { $0 + $1.draft.byteCount }, in: stream)
-    } catch {
-      guard batch.drafts.allSatisfy({ $0.draft.extras.digest != nil }) else { throw error }
-      // A retry of a stored request must succeed even when the quota is full. Shards detect duplicates before they
-      // check the expected tail, so an impossible tail accepts a duplicate and rejects everything else.
-      pending.quotaProblem = error
+    if let quotaProblem {
+      // Shards detect duplicates before they check the expected tail, so an impossible tail accepts a duplicate and
+      // rejects everything else.
+      pending.quotaProblem = quotaProblem
       let haveRecords = batch.drafts.allSatisfy { $0.shard.tail > .zero }
       batch.condition.expectedTail = haveRecords ? .zero : Offset(UInt64(Int64.max))
     }
@@ -250,7 +268,7 @@ private func complete(
 }
 
 extension AppendError {
-  /// Returns `quotaProblem` if this error results from the impossible tail that `Appender.append` set because of it.
+  /// Returns `quotaProblem` if this error results from the impossible tail that `Appender.send` set because of it.
   func standingFor(_ quotaProblem: Problem?) -> Problem? {
     if case .tailMoved = self { quotaProblem } else { nil }
   }

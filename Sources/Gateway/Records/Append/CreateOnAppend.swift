@@ -8,22 +8,24 @@ struct CreateOnAppend {
   /// The query parameters of an append that describe its stream. They have no effect if the stream exists.
   static let parameters = ["create"] + LifecycleDocument.names
   /// All query parameters of an append to a whole stream.
-  static let known = ["key_pointer", "split", "stream"] + parameters
+  static let known = AppendOptions.names + parameters
 
   private let name: String
   private var fields = StreamFields()
 
   /// Returns nil if the request must not create its stream.
   /// - Throws: `forbidden` if the request asks for that without the right.
-  init?(_ request: Request) throws(Problem) {
-    name = try request.name()
+  /// - Parameter deadLetterStream: Creates this stream instead of the request's own, with default settings.
+  init?(_ request: Request, deadLetterStream: String? = nil) throws(Problem) {
+    name = if let deadLetterStream { deadLetterStream } else { try request.name() }
     let hasScope = request.access.scopes.mention(.createStreams, on: name)
     guard hasScope || request.head.query?.contains("create=") == true else { return nil }
     let query = try request.query(Self.known)
     guard try query.flag("create") ?? hasScope else { return nil }
     try request.require([.createStreams, .manageStreams], on: name)
-    try LifecycleDocument.rejectProtocolHeaders(of: request, use: "query parameter")
     fields.createdBy = request.access.holder
+    guard deadLetterStream == nil else { return }
+    try LifecycleDocument.rejectProtocolHeaders(of: request, use: "query parameter")
     fields.lifecycle = try LifecycleDocument.fields(in: query, now: request.loop.gateway.clock.now)
   }
 

@@ -201,6 +201,9 @@ struct UploadLines: Sendable {
     return nil
   }
 
+  /// Reading one record reads its whole frame, so an upload does not fill its frames up to the limit of a request.
+  private var recordsMax: Int { min(limits.batchRecordsMax, 10_000) }
+
   /// Copies all lines at once if they already have the layout of a frame's values. Otherwise returns nil.
   private mutating func readVerbatim(
     _ bytes: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner
@@ -209,7 +212,7 @@ struct UploadLines: Sendable {
       let lines = try? JSONScanner.lines(
         bytes,
         limits: NDJSONLimits(
-          recordsMax: limits.batchRecordsMax, recordBytesMax: limits.recordBytesMax)),
+          recordsMax: recordsMax, recordBytesMax: limits.recordBytesMax)),
       lines.isVerbatim, lines.count > 0
     else { return nil }
     if options.key != nil {
@@ -231,7 +234,7 @@ struct UploadLines: Sendable {
     _ batch: inout UploadBatch
   ) -> Int {
     var position = 0
-    while position < bytes.count, partitioner.count < limits.batchRecordsMax {
+    while position < bytes.count, partitioner.count < recordsMax {
       let remainder = UnsafeRawBufferPointer(rebasing: bytes[position...])
       let end = memchr(remainder.baseAddress!, 10, remainder.count).map {
         UnsafeRawPointer($0) - remainder.baseAddress!

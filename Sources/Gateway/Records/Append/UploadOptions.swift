@@ -33,8 +33,10 @@ struct UploadOptions: Sendable {
     try stream.checkContentType(headers.contentType, isJSON: declared != .text)
     // A stream of JSON must not get the lines that would otherwise be stored as text.
     kind = declared == .either && stream.spec.lifecycle.contentType != nil ? .json : declared
-    isCompressed = try RequestLimits.isCompressed(headers.contentEncoding)
-    keyPointer = try AppendHandlers.keyPointer(
+    let coding = try RequestLimits.coding(headers.contentEncoding)
+    guard coding != .zstd else { throw Problem(unsupportedEncoding: "zstd", supported: "gzip") }
+    isCompressed = coding == .gzip
+    keyPointer = try AppendOptions.keyPointer(
       query, kind == .text ? .opaque : .ndjson, headers)
     var parts = RecordParts(request.limits)
     try parts.set(headers)
@@ -112,8 +114,7 @@ struct UploadKey: Sendable {
   let seed: UInt64
 
   init(_ name: String, shard: Int?, seed: String) {
-    let digest = Digest.bodyDigest(of: ByteBuffer(string: name))
-    producer = "\u{1}\(String(digest.high, radix: 36)).\(String(digest.low, radix: 36))"
+    producer = Digest.bodyDigest(of: ByteBuffer(string: name)).internalKey
     self.shard = shard
     self.seed = KeyHash.xxh64(seed)
   }
