@@ -25,6 +25,8 @@ package enum Feature: String, CaseIterable, Sendable {
   case connectorTables = "connectors-2"
   /// Inbox settings that go beyond an HMAC of the body, and inboxes that split arrays.
   case inboxSchemes = "inboxes-2"
+  /// Inboxes with the scheme `segment`, whose events an earlier release would reject.
+  case segmentInboxes = "inboxes-3"
   /// Webhooks that forward the original request, or whose URL a customer has set.
   case webhookEndpoints = "webhooks-2"
   /// Streams that close when their writer is silent, and subscriptions that are deleted with their stream.

@@ -109,6 +109,7 @@ package struct StoredInbox: DirectoryDocument {
     let schemes = [
       "standard_webhooks", "svix", "github", "stripe", "slack", "shopify", "gitlab", "hmac", "url",
     ]
+    if spec.settings["scheme"] == "segment" { return [.inboxes, .inboxSchemes, .segmentInboxes] }
     let isBasic = (spec.settings.asObject ?? JSONObject()).allSatisfy { name, value in
       switch name {
       case "scheme": schemes.contains(value.asString ?? "")
