@@ -231,7 +231,7 @@ package struct InboxReceiver {
     case .challenge(let response): response.send(to: request)
     case .frames(let frames, let stream, let response):
       try stream.checkRows(frames.lazy.map { ($0.shard, $0.draft) })
-      SplitAppend(frames, to: stream, for: request, activity) { result in
+      try SplitAppend(frames, to: stream, for: request, activity) { result in
         switch result {
         case .failure(let problem): reject(InboxRejection(problem))
         case .success(let receipt): (response ?? receipt).send(to: request)

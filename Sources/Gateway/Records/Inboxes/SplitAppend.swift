@@ -23,20 +23,26 @@ final class SplitAppend {
   /// These keep one request from filling the queue of a shard or of a connection to another node.
   private static let roundFramesMax = 256
   private static let roundBytesMax = 2 << 20
+  /// An estimate of the memory that a frame and its result need in addition to its bytes.
+  private static let frameOverheadBytes = 256
 
   private let frames: [Frame]
   private let stream: Stream
   private let request: Request
   private let activity: InboxActivity
   private let completion: (Result<InboxResponse, Problem>) -> Void
+  private let memory: BatchMemory.Reservation
   private var stored: [(shard: Int, appended: Appended)] = []
   /// The quota error, if the frames are sent only to find out whether they are duplicates.
   private var quotaProblem: Problem?
 
+  /// - Throws: `overloaded` if the batches that wait to be stored use too much memory.
   init(
     _ frames: [Frame], to stream: Stream, for request: Request, _ activity: InboxActivity,
     then completion: @escaping (Result<InboxResponse, Problem>) -> Void
-  ) {
+  ) throws(Problem) {
+    let bytes = frames.reduce(0) { $0 + $1.draft.byteCount + Self.frameOverheadBytes }
+    memory = try BatchMemory.reserve(bytes, for: request)
     (self.frames, self.stream, self.request) = (frames, stream, request)
     (self.activity, self.completion) = (activity, completion)
   }
@@ -109,18 +115,7 @@ final class SplitAppend {
 
   /// Lists each run of consecutive offsets as one range.
   private var receipt: InboxResponse {
-    var ranges: [(shard: Int, offsets: Range<Offset>)] = []
-    let sorted = stored.map { (shard: $0.shard, offsets: $0.appended.offsets) }
-      .sorted { ($0.shard, $0.offsets.lowerBound) < ($1.shard, $1.offsets.lowerBound) }
-    for next in sorted {
-      if let last = ranges.last, last.shard == next.shard,
-        next.offsets.lowerBound <= last.offsets.upperBound
-      {
-        ranges[ranges.count - 1].offsets = last.offsets.lowerBound..<next.offsets.upperBound
-      } else {
-        ranges.append(next)
-      }
-    }
+    let ranges = AppendResponse.merged(stored.map { ($0.shard, $0.appended.offsets) })
     let count = frames.reduce(0) { $0 + $1.draft.count }
     // A frame that can be a duplicate has one event.
     let repeated = stored.count(where: \.appended.isDuplicate)
