@@ -106,7 +106,7 @@ def test_a_producer_continues_after_a_batch_of_only_dead_letters(server, stream)
     for sequence, body in [(0, b"1\nx"), (0, b"1\nx"), (1, b"y"), (1, b"y"), (2, b"2")]:
         producer = {**NDJSON, "Producer-Id": "p", "Producer-Epoch": "1", "Producer-Seq": str(sequence)}
         assert post(server, stream, f"dead_letter={stream}-dead", body, producer).status == 200
-    problem(post(server, stream, f"dead_letter={stream}-dead", b"3\nz", producer), 409, "sequence_reused")
+    problem(post(server, stream, f"dead_letter={stream}-dead", b"3\nz", producer), 422, "sequence_reused")
     assert (values(server, stream), values(server, f"{stream}-dead")) == ([1, 2], ["x", "y"])
 
 

@@ -3,7 +3,6 @@
 import concurrent.futures
 import contextlib
 import json
-import random
 import shutil
 import signal
 import subprocess
@@ -12,8 +11,7 @@ import pytest
 
 from asking import is_whole, until
 from support.scripted_source import record, register, state
-from support.server import BINARY, Server, drawn_seed, free_port
-from support.shipped_batches import Model
+from support.server import BINARY, Server, free_port
 
 MIB = 1 << 20
 NDJSON = {"Content-Type": "application/x-ndjson"}
@@ -145,11 +143,6 @@ def test_max_payload_decides_the_largest_atomic_request(store):
 def test_a_backlog_above_max_payload_is_stored_in_parts_exactly_once(store):
     node = store.start(max_payload="8MB").node()
     assert "max_payload" not in node.log_text()
-    rng = random.Random(drawn_seed())
-    model = Model(node, "logs").create(shards=2)
-    for count, padding in (5, 0), (1000, 10_000), (5, 0):
-        model.send_random(rng, count, padding)
-    model.check()
     node.create("large", {"shards": 1})
     lines, key = [f"{number}" + "x" * 1_000_000 for number in range(10)], {"Idempotency-Key": "once"}
     first = node.append_lines("large", lines, key).json

@@ -41,6 +41,8 @@ CONTRACT = {
         "test_a_producers_digest_covers_the_key_as_well", "test_a_batch_over_several_shards_is_one_request",
         "test_a_key_on_a_shards_url_is_the_same_key", "test_a_refused_request_leaves_its_key_free",
         "test_many_at_once_with_one_key_append_once"],
+    # A batch above the NATS message limit and its dead letters are forwarded to several owners, one part at a time.
+    "append/test_shipped_batches.py": ["test_every_record_is_stored_once_in_the_stream_or_as_a_dead_letter"],
     # Pages and tails are put together from shards of several nodes, and go on where another node stopped.
     "read/test_read.py": [
         "test_pages_join_without_a_hole", "test_places_to_start_from", "test_only_one_key",

@@ -63,7 +63,7 @@ class Model:
             text = rng.choice([text.replace("é".encode(), b"\xe9"), text.replace(b":", b"=", 1)])
         return Item(text, fault)
 
-    def send_random(self, rng: random.Random, count: int, padding: int, via: Server | None = None) -> None:
+    def send_random(self, rng: random.Random, count: int, padding: int) -> None:
         """Sends one batch, retries it if it is deduplicated, and checks the responses."""
         layout, encoding = rng.choice(list(LABELS)), rng.choice(list(ENCODERS))
         content_type, query = rng.choice(LABELS[layout])
@@ -90,13 +90,12 @@ class Model:
             # Without a length, http.client sends the body in chunks.
             content = iter([body[:7], body[7:]]) if rng.random() < 0.5 else body
             path = f"/v1/streams/{self.name}/records?{urllib.parse.urlencode(query)}"
-            response: Answer = rng.choice([self.server, via or self.server]).request("POST", path, content, headers)
+            response: Answer = self.server.request("POST", path, content, headers)
             return response
 
         response, context = send(), (layout, query, headers, faults)
         if faults and "dead_letter" not in query:
-            first = next(kind for kind in kinds if kind)
-            assert response.json["code"] in {first, *faults}, (response, context)
+            assert response.json["code"] in faults, (response, context)
             problem(response, 413 if response.json["code"] == "record_too_large" else 400, response.json["code"])
             return
         assert response.status == 200, (response, context)
