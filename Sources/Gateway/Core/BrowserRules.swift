@@ -33,7 +33,10 @@ package struct BrowserRules: Sendable {
     if !allowsAnyHost { try checkHost(head) }
     for (name, value) in head.sharedHeaders.fields {
       if value.utf8.count == 1, value == FieldText.undecodable {
-        throw Problem.invalidHeader(name, "The value is not valid UTF-8.")
+        // `fetch` encodes header values as Latin-1.
+        let hint =
+          name == "record-key" ? " Send the key in the URL instead, as ?key=Jos%C3%A9." : ""
+        throw Problem.invalidHeader(name, "The value is not valid UTF-8.\(hint)")
       }
       switch name.utf8.count {
       case 6 where name == "origin": try checkOrigin(value, head)

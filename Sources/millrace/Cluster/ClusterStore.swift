@@ -153,7 +153,8 @@ extension OpenedStore {
       logger.warning(
         """
         NATS max_payload is too small for --body-bytes-max, so large appends are stored in parts \
-        or rejected with 413; set max_payload: \((neededBytes + (1 << 20) - 1) >> 20)MB on every NATS server
+        or rejected with 413; set max_payload: \((neededBytes + (1 << 20) - 1) >> 20)MB on \
+        every NATS server
         """,
         metadata: [
           "max_payload": "\(logs.messageBytesMax)",

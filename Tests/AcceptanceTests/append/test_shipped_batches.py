@@ -61,6 +61,8 @@ def test_lines_of_text_and_keys_in_the_url(server, stream):
     foreign = {**form, "Sec-Fetch-Site": "cross-site"}
     problem(post(server, stream, "format=text", b"a=1", foreign), 415, "unsupported_media_type")
     assert post(server, stream, "format=text", b"a b\r\n\n{c", form).json["appended"] == 2
+    latin = post(server, stream, "", b"1", {"Content-Type": "application/json", "Record-Key": "José"})
+    assert "?key=" in problem(latin, 400, "bad_header")["detail"]
     assert post(server, stream, "format=json&key=Jos%C3%A9", b"[1]", form).json["appended"] == 1
     assert values(server, stream) == ["a b", "{c", [1]]
     assert server.read_all(stream)[-1]["key"] == "José"

@@ -34,8 +34,9 @@ final class BatchMemory: Sendable {
     guard before == 0 || after <= bytesMax else {
       throw Problem(
         .overloaded,
-        "Batches that wait to be stored have reached the memory limit of \(bytesMax) bytes. Nothing "
-          + "was appended; retry later.", facts: Problem.limit("held_batch_bytes_max", bytesMax))
+        "Batches that wait to be stored have reached the memory limit of \(bytesMax) bytes. "
+          + "Nothing was appended; retry later.",
+        facts: Problem.limit("held_batch_bytes_max", bytesMax))
     }
     return reservation
   }
