@@ -322,8 +322,9 @@ package final class Request {
     if headInfo.route?.needs == .appendToStreams, let name = headInfo.name {
       loop.gateway.postponeClose(of: name, after: problem, for: access)
     }
-    let problem = problem.withClusterLimit(of: engine)
+    var problem = problem.withClusterLimit(of: engine)
     noteRejection(problem)
+    problem = problem.retriableByOTLP(ifSentAs: head)
     respond(
       problem.status, problem.responseHeaders,
       problem.document(requestID: exchange.requestID))

@@ -42,6 +42,9 @@ def test_a_full_disk_stops_appends_and_nothing_else(small_disk):
         # Not a byte is left for anybody: the same, and the ways out still work.
         heavy = ballast(small_disk)
         assert append(server, len(acknowledged)).status == 507
+        # The OpenTelemetry Collector would discard its batch after a 507.
+        otlp = server.append("s", {"resourceLogs": [{"n": 1}]}, query="?split=/resourceLogs")
+        assert (otlp.status, otlp.json["applied"]) == (503, "no") and "space" in otlp.json["detail"]
         check(server, acknowledged)
         middle = acknowledged[len(acknowledged) // 2]
         trimmed = server.request("POST", "/v1/streams/s/shards/0:trim", {"before": str(middle)})
