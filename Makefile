@@ -8,6 +8,7 @@ FUZZ_SECONDS ?= 600
 SEEDS ?= 1
 SECONDS ?= 60
 TIMES ?= 20
+CONTAINER_ENGINE ?= $(if $(shell command -v docker),docker,podman)
 # The compiler spends over a tenth of its time in malloc and in page faults, which larger caches and pages reduce.
 MALLOC := glibc.malloc.tcache_count=4000:glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864
 # For a terminal SwiftPM passes another flag, and would recompile everything that was built for a file or a pipe.
@@ -67,7 +68,12 @@ package: build ## Build a Debian package and a tar archive in .build/packages
 	@scripts/package.py
 
 image: package ## Build the container image `millrace` with Docker or Podman
-	BUILDAH_FORMAT=docker $(firstword $(shell command -v docker podman) docker) build -t millrace .
+	BUILDAH_FORMAT=docker $(CONTAINER_ENGINE) build -t millrace .
+
+release: build ## Build the packages, image, chart and clients in .build/dist, and publish nothing (TAG=, CONTAINER_ENGINE=, IMAGE_BASE=)
+	@scripts/deps.sh release
+	@$(if $(filter podman,$(CONTAINER_ENGINE)),scripts/deps.sh images)
+	@scripts/build_release.py --engine "$(CONTAINER_ENGINE)" $(if $(TAG),--tag "$(TAG)") $(if $(IMAGE_BASE),--base "$(IMAGE_BASE)")
 
 run: build ## Build and serve on http://127.0.0.1:8420, storing data in ./data (LISTEN=, DATA=)
 	$(call SERVE,$(MILLRACE))
@@ -197,6 +203,6 @@ demo-connectors: build ## Load PostgreSQL through a stream, and keep a live tota
 	.connectors/millrace-connectors/bin/python scripts/demo-connectors.py $(DEMO)
 
 .PHONY: deps-ci build-dev build-tests build-sim-commands dev test-ci
-.PHONY: help deps deps-python deps-test build package image run cluster test test-one test-changed test-often \
+.PHONY: help deps deps-python deps-test build package image release run cluster test test-one test-changed test-often \
   test-long sim member-sim simulators simulations tidy fmt api api-long faults upgrade-test round-trip soak member-long \
   connectors-long lint compat-test transport-matrix composition ageing tier-test fuzz pictures bench demo demo-connectors

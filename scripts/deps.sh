@@ -7,7 +7,7 @@
 #   test           Everything for `make test`, including .venv with Tests/requirements.txt.
 #   ci             Adds a browser, linters, the packaging tools and Tests/requirements-ci.txt.
 #   nats, cluster  Only nats-server, which goes into .nats unless .venv has it or NATS_SERVER names it.
-#   proxies, connectors, images, pictures  Extras for single targets.
+#   proxies, connectors, images, pictures, release  Extras for single targets.
 #
 # DEPS_LOCK_SECONDS limits each wait for another installation (default: 600).
 # DEPS_SYSROOT is prepended to system paths, for the tests of this script.
@@ -59,18 +59,19 @@ case $level in
   build) needed=("${build[@]}") ;;
   python) needed=("${build[@]}" "${python[@]}") ;;
   package) needed=("${build[@]}" "${python[@]}" "${package[@]}") ;;
+  release) needed=("${build[@]}" "${venv[@]}" "${package[@]}" "npm program npm") ;;
   test) needed=("${tests[@]}") ;;
   ci) needed=("${ci[@]}") ;;
   nats) needed=("${venv[@]}") ;;
   cluster) needed=("${venv[@]}" "curl program curl") ;;
   proxies) needed=("nginx program nginx" "haproxy program haproxy" "caddy program caddy") ;;
   connectors) needed=("${venv[@]}" "${postgres[@]}") ;;
-  # 115 MB, for tests that run connectors' images
+  # 115 MB, for `make release` without Docker and for tests that run images
   images)
     needed=("podman program podman" "buildah program buildah" "runc program runc" "catatonit program catatonit") ;;
   pictures) needed=("fonts-inter file /usr/share/fonts/*/inter/Inter*" "pngquant program pngquant") ;;
   *)
-    echo "usage: scripts/deps.sh build|python|package|test|ci|nats|cluster|proxies|connectors|images|pictures" >&2
+    echo "usage: $0 build|python|package|release|test|ci|nats|cluster|proxies|connectors|images|pictures" >&2
     exit 64 ;;
 esac
 

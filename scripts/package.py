@@ -115,6 +115,11 @@ class Package:
         for path in (root / "install.py", root / "pyproject.toml", root / "README.md", *sources):
             tree.write(f"{name}/{path.relative_to(root)}", path.read_bytes())
 
+    def example(self, tree: Tree, name: str) -> None:
+        """Adds the tutorial's application, so that the tutorial needs no checkout."""
+        for path in filter(lambda path: path.suffix in (".py", ".html", ".csv"), (ROOT / "examples/shop").iterdir()):
+            tree.write(f"{name}/{path.name}", path.read_bytes())
+
     def deb(self, folder: pathlib.Path) -> pathlib.Path:
         tree = Tree(folder / "deb")
         program = self.program(tree, "usr/bin/millrace")
@@ -125,6 +130,7 @@ class Package:
         (tree.folder / CONNECTOR_TYPES).chmod(0o755)
         tree.write(LAUNCHER, (DEPLOY / "with-connectors").read_bytes(), 0o755)
         self.connectors(tree, "usr/share/millrace/connectors")
+        self.example(tree, "usr/share/millrace/examples/shop")
         for shell, place in COMPLETIONS.items():
             tree.write(place, self.completions[shell])
         tree.compress("usr/share/man/man1/millrace.1", self.manual)
@@ -174,6 +180,7 @@ class Package:
             tree.write(f"lib/licenses/{package}", licence(package))
         tree.write("LICENSE", (ROOT / "LICENSE").read_bytes())
         self.connectors(tree, "connectors")
+        self.example(tree, "examples/shop")
         tree.write("millrace.1", self.manual)
         tree.write("millrace.service", self.unit)
         for shell, script in self.completions.items():

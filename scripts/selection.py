@@ -73,7 +73,10 @@ TOUCHED = {
         f"{ACCEPTANCE}/*/test_contract.py"],
     "scripts/ports.py": ["Tests/test_runner.py", f"{ACCEPTANCE}/*/test_start.py", "Tests/faults/test_alone.py"],
     **dict.fromkeys(
-        ["deploy/packages/", "deploy/systemd/", "Dockerfile", "scripts/package.py", "scripts/manual.py"],
+        ["scripts/build_release.py", "scripts/bundled.py", "deploy/compose/", ".github/", "Dockerfile"],
+        ["Tests/packages/release/test_*.py"]),
+    **dict.fromkeys(
+        ["deploy/packages/", "deploy/systemd/", "scripts/package.py", "scripts/manual.py"],
         ["Tests/packages/test_*.py", TERRAFORM]),
     "deploy/terraform/": ["Tests/packages/test_terraform.py", TERRAFORM],
     "Tests/deploy/terraform_": [TERRAFORM],

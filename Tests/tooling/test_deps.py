@@ -93,7 +93,7 @@ def machine(tmp_path):
 
 
 def test_a_complete_machine_needs_neither_sudo_nor_apt(machine):
-    for level in ("build", "python", "package", "proxies", "connectors", "images", "pictures"):
+    for level in ("build", "python", "package", "release", "proxies", "connectors", "images", "pictures"):
         assert machine.run(level) == ""
     assert machine.calls() == []
 

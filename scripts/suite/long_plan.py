@@ -50,6 +50,7 @@ def parts() -> dict[str, list[Stage]]:
         install = Stage(f"install-{name}", ["scripts/connectors.sh", "whole"], needs=["ci-tools"])
         return [install, folders(name, install.name)]
 
+    built = release, clone = "Tests/packages/release", "Tests/packages/test_clone.py"
     mysql_tests = ["-k", "mysql", "connectors/tests", *_acceptance(
         "connectors/test_connector_mysql.py", "connectors/test_connector_copies_random.py")]
     postgres_tests = [
@@ -79,7 +80,11 @@ def parts() -> dict[str, list[Stage]]:
            for version in RELEASES},
         **{f"upgrade-{version}": [_stage(f"upgrade-{version}", [*MAKE, "upgrade-test", f"BEFORE={version}"], {})]
            for version in RELEASES},
-        "packages": [_stage("packages", [*PYTEST, "Tests/packages"], LONG)],
+        "packages": [_stage("packages", [*PYTEST, "Tests/packages", *(f"--ignore={path}" for path in built)], LONG)],
+        "release": [
+            installation("install-images", "images"),
+            _stage("release-files", [*PYTEST, release], LONG, "install-images")],
+        "clone": [Stage("clone", [*PYTEST, clone], needs=["ci-tools"], environment=dict(LONG))],
         "helm": [_stage("helm", [*PYTEST, "Tests/deploy", "-k", "not test_terraform"], LONG)],
         "terraform": [
             _stage("terraform", [*PYTEST, "Tests/deploy", "-k", "test_terraform and not terraform_aws"], LONG)],
