@@ -42,8 +42,8 @@ def test_results_do_not_depend_on_the_labels_of_the_records(fresh):
     def send(count):
         for _ in range(count):
             n = len(events)
-            event = {"n": n, "at": 1_700_000_000_000 + n * 1000, "shop": draw.choice("abé"), "cents": draw.randrange(60),
-                     "cart": {"items": [draw.randrange(9)]}}
+            event = {"n": n, "at": 1_700_000_000_000 + n * 1000, "shop": draw.choice("abé"),
+                     "cents": draw.randrange(60), "cart": {"items": [draw.randrange(9)]}}
             events.append(event)
             text = json.dumps(event, indent=draw.choice([None, None, 1]), ensure_ascii=False)
             bodies.append(draw.choice(["", " ", "\n"]) + text + draw.choice(["", "\r\n"]))

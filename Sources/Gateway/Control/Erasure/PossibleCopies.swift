@@ -29,9 +29,9 @@ struct PossibleCopies {
       case .queryOutput, .deadLetters:
         "Erase the matching records in this stream too. They may have other keys."
       case .view:
-        "If the view reads a table, deleting the key's row there also removes it from the view's rows. To "
-          + "discard the view's state, delete the view and create it again. It then loses every "
-          + "row whose records its inputs no longer retain."
+        "If the view reads a table, deleting the key's row there also removes it from the view. "
+          + "To discard the view's state, delete the view and create it again. It then loses "
+          + "every row whose records its inputs no longer retain."
       case .table:
         "The journal and the state file of its rows can keep the bytes of a deleted row until "
           + "they are compacted. To discard them at once, delete the stream and capture it again."
