@@ -48,10 +48,15 @@ def test_random_lines_match_a_model(server, name, identity):
     assert inbox.report()["accepted"] == len(expected), seed
 
 
+def test_an_invalid_line_is_stored_as_bytes_beside_the_others(server, name):
+    inbox = Inbox(server, name, "url", split="")
+    assert inbox.post(b'{"n":1}\n{"n":\n\r\n\xff\n 2\r\n', NDJSON).json["appended"] == 4
+    assert [record["value"] if "value" in record else record.get("value_text") or record["value_base64"]
+            for record in inbox.records()] in ([{"n": 1}, text, "/w==", 2] for text in ('{"n":', "eyJuIjo="))
+
+
 def test_bodies_that_are_not_valid_lines(server, name):
     inbox = Inbox(server, name, "url", split="")
-    problem = inbox.post(b'{"n":1}\n{"n":\n', NDJSON).json
-    assert (problem["code"], problem["line"]) == ("bad_json", 2)
     assert inbox.post(b"\n \n", NDJSON).json["code"] == "empty_body"
     problem = inbox.post(lines_of([1, "x" * (1 << 20)]), NDJSON).json
     assert (problem["code"], problem["record"]) == ("record_too_large", 1)

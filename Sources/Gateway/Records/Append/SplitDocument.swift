@@ -11,7 +11,7 @@ struct SplitDocument {
   /// The record header that holds the envelope.
   static let envelopeHeader = "event-envelope"
 
-  private typealias Bytes = UnsafeRawBufferPointer
+  typealias Bytes = UnsafeRawBufferPointer
   private let json: UnsafeRawBufferPointer
   private let tokens: ArraySlice<String>
 
@@ -67,8 +67,7 @@ struct SplitDocument {
       return try body(value, envelope(outer))
     }
     let array = Bytes(rebasing: value[range])
-    let before = Bytes(rebasing: value[...range.lowerBound])
-    let outer = outer + [(before, Bytes(rebasing: value[(range.upperBound - 1)...]))]
+    let outer = outer + [sides(of: range, in: value)]
     // Built on first use, so that the work stays proportional to the output.
     var shared: ByteBuffer??
     try JSONScanner.forEachElement(in: array) { range throws(Problem) in
@@ -84,7 +83,13 @@ struct SplitDocument {
     }
   }
 
-  private static func envelope(_ sides: [(before: Bytes, after: Bytes)]) -> ByteBuffer? {
+  /// Returns the text of `value` on both sides of the content of the array at `range`.
+  static func sides(of range: Range<Int>, in value: Bytes) -> (before: Bytes, after: Bytes) {
+    (Bytes(rebasing: value[...range.lowerBound]), Bytes(rebasing: value[(range.upperBound - 1)...]))
+  }
+
+  /// Returns nil if the sides contain no data.
+  static func envelope(_ sides: [(before: Bytes, after: Bytes)]) -> ByteBuffer? {
     var text = ByteBuffer()
     for side in sides { text.writeBytes(side.before) }
     for side in sides.reversed() { text.writeBytes(side.after) }

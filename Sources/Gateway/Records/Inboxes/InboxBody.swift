@@ -22,16 +22,19 @@ enum InboxBody {
     return type.isURLEncodedForm ? try form(content, &repairs) : nil
   }
 
+  /// A part of a body. It is JSON, or else an invalid line of NDJSON, which is stored as it came.
+  typealias Document = (bytes: ByteBuffer, isJSON: Bool)
+
   /// Returns each line of NDJSON, or else the result of `json(in:type:_:)`. A body with another content type counts
   /// as NDJSON if every line is a JSON object, because many log drains send `text/plain` or `application/json`.
-  /// - Throws: `bad_json` for an invalid line of declared NDJSON, and `batch_too_large` for too many lines.
+  /// - Throws: `batch_too_large` for too many lines.
   static func documents(
     in content: ByteBuffer, type declared: String?, _ limits: RequestLimits, _ repairs: inout Int
-  ) throws(Problem) -> [ByteBuffer] {
+  ) throws(Problem) -> [Document] {
     let isDeclared = declared.map { MediaType($0).isLines } ?? false
     var text = withoutByteOrderMark(content)
     guard isDeclared || isObject(text) else {
-      return try json(in: content, type: declared, &repairs).map { [$0] } ?? []
+      return try json(in: content, type: declared, &repairs).map { [($0, true)] } ?? []
     }
     var parsed = Result { () throws(NDJSONFault) in try lines(of: text, limits) }
     var replacementCount = 0
@@ -46,15 +49,31 @@ enum InboxBody {
     case .success(let lines) where lines.isEmpty: throw AppendBody.empty
     case .success(let lines) where isDeclared || lines.allSatisfy(isObject):
       repairs = replacementCount
-      return lines
+      return lines.map { ($0, true) }
     case .failure(.tooManyRecords): throw Problem(batchOver: limits)
-    case .failure(let fault) where isDeclared:
-      // One document with line breaks is accepted with any content type.
-      guard let json = document(text, &repairs) else { throw Problem(parseError: fault, limits) }
+    case .failure where isDeclared:
       repairs = replacementCount
-      return [json]
-    default: return try json(in: content, type: declared, &repairs).map { [$0] } ?? []
+      // One document with line breaks is accepted with any content type.
+      if let json = document(text, &repairs) { return [(json, true)] }
+      return try salvagedLines(of: text, limits)
+    default: return try json(in: content, type: declared, &repairs).map { [($0, true)] } ?? []
     }
+  }
+
+  /// An inbox has no dead-letter stream, and a sender would lose its whole batch if one line were rejected.
+  private static func salvagedLines(of text: ByteBuffer, _ limits: RequestLimits) throws(Problem)
+    -> [Document]
+  {
+    var (rest, found) = (text, [Document]())
+    while rest.readableBytes > 0 {
+      let end = rest.withUnsafeReadableBytes { $0.firstIndex(of: UInt8(ascii: "\n")) ?? $0.count }
+      guard let line = rest.readSlice(length: end) else { break }
+      rest.moveReaderIndex(forwardBy: min(1, rest.readableBytes))
+      if line.readableBytesView.allSatisfy({ " \t\r".utf8.contains($0) }) { continue }
+      guard found.count < limits.batchRecordsMax else { throw Problem(batchOver: limits) }
+      found.append((try? singleLine(line)).map { ($0, true) } ?? (line, false))
+    }
+    return found
   }
 
   private static func lines(
@@ -205,12 +224,9 @@ enum InboxBody {
   /// Returns `json` with the array at `pointer` emptied, or nil if the array is all that it contains.
   static func envelope(around pointer: JSONPointer, in json: ByteBuffer) -> ByteBuffer? {
     json.withUnsafeReadableBytes { bytes in
-      guard let array = JSONScanner.locate(pointer, in: bytes) else { return nil }
-      var envelope = ByteBuffer(bytes: bytes[..<array.lowerBound])
-      envelope.writeStaticString("[]")
-      envelope.writeBytes(bytes[array.upperBound...])
-      // Any other member or element needs a comma.
-      return envelope.readableBytesView.contains(UInt8(ascii: ",")) ? envelope : nil
+      JSONScanner.locate(pointer, in: bytes).flatMap {
+        SplitDocument.envelope([SplitDocument.sides(of: $0, in: bytes)])
+      }
     }
   }
 

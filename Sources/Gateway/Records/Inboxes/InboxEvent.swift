@@ -8,7 +8,6 @@ package struct InboxEvent: Sendable {
   package static let idHeader = "delivery-id"
   package static let typeHeader = "event-type"
   private static let queryHeader = "query-string"
-  private static let envelopeHeader = "event-envelope"
   private static let repairsHeader = "replaced-surrogates"
 
   /// A response of nil stands for the usual response to an append.
@@ -39,7 +38,7 @@ package struct InboxEvent: Sendable {
     let content = try message.content()
     var repairs = 0
     let documents = try documents(in: content, &repairs)
-    let only = documents.count == 1 ? documents[0] : nil
+    let only = documents.count == 1 && documents[0].isJSON ? documents[0].bytes : nil
     let fields = RequestFields(message.head, json: only)
     for rule in verifier.settings.challenges
     where rule.method == .post && rule.isSigned && rule.matches(fields) {
@@ -68,7 +67,7 @@ package struct InboxEvent: Sendable {
 
   /// Returns the JSON in the body. There are several documents only if the inbox splits NDJSON.
   private func documents(in content: ByteBuffer, _ repairs: inout Int) throws(Problem)
-    -> [ByteBuffer]
+    -> [InboxBody.Document]
   {
     guard content.readableBytes > 0 else { return [] }
     let type = message.head.sharedHeaders["content-type"]
@@ -76,7 +75,7 @@ package struct InboxEvent: Sendable {
       return try InboxBody.documents(in: content, type: type, target.limits, &repairs)
     }
     do throws(Problem) {
-      return try InboxBody.json(in: content, type: type, &repairs).map { [$0] } ?? []
+      return try InboxBody.json(in: content, type: type, &repairs).map { [($0, true)] } ?? []
     } catch {
       guard verifier.settings.isRaw else { throw error }
       return []
@@ -114,16 +113,19 @@ package struct InboxEvent: Sendable {
 
   /// Adds the elements of the document's array, or the document itself if it has no array.
   private func add(
-    _ document: ByteBuffer, splitAt split: JSONPointer, _ shared: Shared,
+    _ document: InboxBody.Document, splitAt split: JSONPointer, _ shared: Shared,
     to frames: inout SplitFrames
   ) throws(Problem) {
-    let json = InboxBody.removing(verifier.settings.omitted, from: document)
+    guard document.isJSON else {
+      return try frames.add(record(document.bytes, json: nil, index: frames.eventCount, shared))
+    }
+    let json = InboxBody.removing(verifier.settings.omitted, from: document.bytes)
     guard let elements = try InboxBody.elements(at: split, in: json, target.limits) else {
       return try frames.add(record(json, json: json, index: frames.eventCount, shared))
     }
     var shared = shared
     if let envelope = InboxBody.envelope(around: split, in: json) {
-      shared.headers.append((Self.envelopeHeader, String(buffer: envelope)))
+      shared.headers.append((SplitDocument.envelopeHeader, String(buffer: envelope)))
       shared.envelopeDigests = verifier.settings.identities.map { identity in
         let digest = Digest.bodyDigest(of: InboxBody.removing(identity.ignored, from: envelope))
         return "\n\(digest.high)\n\(digest.low)"
@@ -159,13 +161,13 @@ package struct InboxEvent: Sendable {
     }
     return InboxRecord(
       value: value, parts: parts, key: key,
-      extras: extras(fields, id: id, type: type, index: index, shared))
+      extras: extras(of: value, fields, id: id, type: type, index: index, shared))
   }
 
   /// The hashed text is stored, so a change to it would make the retries of earlier events look new.
   private func extras(
-    _ fields: RequestFields, id: (source: FieldSource, text: String)?, type: String?, index: Int?,
-    _ shared: Shared
+    of value: ByteBuffer, _ fields: RequestFields, id: (source: FieldSource, text: String)?,
+    type: String?, index: Int?, _ shared: Shared
   ) -> FrameExtras {
     for (position, identity) in verifier.settings.identities.enumerated() {
       var text = inbox + "\n"
@@ -180,7 +182,7 @@ package struct InboxEvent: Sendable {
         let isWhole = index == nil && identity.ignored.isEmpty && verifier.settings.omitted.isEmpty
         let part =
           isWhole ? nil : fields.json.map { InboxBody.removing(identity.ignored, from: $0) }
-        let digest = Digest.bodyDigest(of: part ?? message.body)
+        let digest = Digest.bodyDigest(of: part ?? (index == nil ? message.body : value))
         text += "\n\(type ?? "")\n\(digest.high)\n\(digest.low)"
         text += shared.envelopeDigests.dropFirst(position).first ?? ""
       }

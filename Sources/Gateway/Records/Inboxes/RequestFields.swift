@@ -61,11 +61,13 @@ struct InboxMessage: Sendable {
     return try? InboxBody.json(in: content, type: head.sharedHeaders["content-type"], &repairs)
   }
 
-  /// Like `json()`, but returns each line of NDJSON.
+  /// Like `json()`, but returns each line of NDJSON. Returns none if a line is invalid, because that line could
+  /// not prove its sender.
   func documents() throws(Problem) -> [ByteBuffer] {
     var repairs = 0
     let (content, type) = (try content(), head.sharedHeaders["content-type"])
-    return (try? InboxBody.documents(in: content, type: type, limits, &repairs)) ?? []
+    let parts = (try? InboxBody.documents(in: content, type: type, limits, &repairs)) ?? []
+    return parts.allSatisfy(\.isJSON) ? parts.map(\.bytes) : []
   }
 }
 
