@@ -136,14 +136,15 @@ struct AppendLimitTests {
     return configuration
   }
 
-  @Test func `a batch that exceeds the frame size is rejected without a crash`()
+  @Test func `an atomic batch that exceeds the frame size is rejected without a crash`()
     async throws
   {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let line = "\"" + String(repeating: "x", count: 1000) + "\"\n"
       let body = String(repeating: line, count: 3000)
-      let response = try await gateway.append(records, "application/x-ndjson", body)
+      let response = try await gateway.append(
+        records, "application/x-ndjson", body, [("stream-seq", "1")])
       #expect(response.status == 413 && response.code == "batch_too_large")
       #expect(response.json["limit"] == "frame_bytes_max" && response.json["applied"] == "no")
       #expect(try await gateway.append(records, json, "1").status == 200)
@@ -211,7 +212,7 @@ struct AppendLimitTests {
       #expect(response.code == "body_too_large", "\(response.text)")
       let brotli = try await send(good, "br")
       #expect(brotli.status == 415)
-      #expect(brotli.headers["accept-encoding"] == "gzip")
+      #expect(brotli.headers["accept-encoding"] == "gzip, zstd")
     }
   }
 }

@@ -135,6 +135,20 @@ def test_scopes_and_quotas_of_both_streams_are_checked_before_anything_is_stored
     assert post(server, "logs", "dead_letter=dead", b"4\n" * 50_000, slow).json["ranges"][0]["start"] == "1"
 
 
+def test_a_request_whose_dead_letters_fail_is_not_acknowledged_and_a_retry_completes_it(fresh):
+    server = fresh("--idempotency-keys-max", "1").start()
+    server.create("logs")
+    server.create("dead")
+    assert server.append("dead", 0, {"Idempotency-Key": "fills-the-table"}).status == 200
+    query = "dead_letter=dead&deduplicate=body"
+    assert problem(post(server, "logs", query, b"1\nx"), 503, "partly_applied")["applied"] == "maybe"
+    server.kill()
+    server.arguments = []
+    result = post(server.start(), "logs", query, b"1\nx").json
+    assert (result["appended"], result["dead_lettered"], result["duplicate"]) == (1, 1, False)
+    assert (values(server, "logs"), values(server, "dead")) == ([1], [0, "x"])
+
+
 def test_concurrent_compressed_backlogs_use_bounded_memory(fresh):
     server = fresh().start()
     server.create("logs")
