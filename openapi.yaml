@@ -538,7 +538,8 @@ paths:
         30 for a stream, in memory and for a day. The stream need not exist if appends to its name were rejected.
 
         The list omits requests with a missing or unknown token, failed conditional appends, and the fencing and ordering
-        errors of producers. A token that can only append sees only its own rejections.
+        errors of producers. It includes accepted requests in which a tenth or more of the records went to the `dead_letter`
+        stream, with the error of the first one. A token that can only append sees only its own rejections.
       responses:
         "200":
           description: The rejections of all nodes.

@@ -330,7 +330,7 @@ package final class Request {
       problem.document(requestID: exchange.requestID))
   }
 
-  func noteRejection(_ problem: Problem) {
+  package func noteRejection(_ problem: Problem) {
     if hasNotedRejection { return }
     hasNotedRejection = true
     loop.gateway.noteRejection(problem, of: head, headInfo, access, from: RequestOrigin(exchange))

@@ -103,6 +103,27 @@ def test_a_single_invalid_record_becomes_a_dead_letter_with_its_key(server, stre
     assert values(server, stream) == []
 
 
+def test_a_sender_whose_records_become_dead_letters_is_a_problem(fresh):
+    server = fresh().start()
+    for stream, valid in ("rare", 10), ("often", 9):
+        for _ in range(5):
+            assert post(server, stream, "dead_letter=dead&create=true", b"1\n" * valid + b"x").status == 200
+    [item] = server.get("/v1/problems").json["items"]
+    assert (item["kind"], item["resource"]["name"]) == ("stream_rejecting", "often")
+    assert '1 of 10 records went to the dead-letter stream "dead"' in item["message"]
+
+
+def test_objects_labelled_as_text_are_parsed_where_bytes_would_be_rejected(server, stream, name):
+    text = {"Content-Type": "text/plain;charset=UTF-8"}
+    server.create(name, {"table": True})
+    assert post(server, name, "key=a", b'{"n":1}', text).status == 200
+    assert post(server, stream, "key_pointer=/n", b'{"n":\n2}', text).status == 200
+    response = post(server, stream, f"dead_letter={stream}-dead&create=true", b'{"n":3}\n{', text)
+    assert response.json["dead_lettered"] == 1
+    assert (values(server, name), values(server, stream)) == ([{"n": 1}], [{"n": 2}, {"n": 3}])
+    problem(post(server, stream, "key_pointer=/n", b"plain", text), 400, "bad_parameter")
+
+
 def test_a_producer_continues_after_a_batch_of_only_dead_letters(server, stream):
     server.create(f"{stream}-dead")
     for sequence, body in [(0, b"1\nx"), (0, b"1\nx"), (1, b"y"), (1, b"y"), (2, b"2")]:

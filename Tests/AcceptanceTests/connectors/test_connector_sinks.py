@@ -74,6 +74,16 @@ def test_a_record_is_soon_in_each_destination(server, postgres, tmp_path):
         server.disconnect(name)
 
 
+def test_a_destination_receives_the_fields_of_objects_that_are_labelled_as_text(server, tmp_path):
+    server.create("beacons")
+    for body in '{"id":1,\n"cents":5}\n', "{ }", "{text":
+        assert server.append("beacons", body, {"Content-Type": "text/plain"}, raw=True).status == 200
+    server.connect("to-sqlite", "destination-sqlite", {"path": str(tmp_path / "sink.db")}, stream="beacons",
+                   target="beacons")
+    with sqlite3.connect(tmp_path / "sink.db", timeout=10) as database:
+        until(lambda: rows(database, "SELECT count(value_base64), sum(id), sum(cents) FROM beacons") == [(3, 1, 5)])
+
+
 def test_a_sink_that_is_paused_at_work_passes_over_nothing(server, tmp_path):
     """What was being read for it when its input was closed is read again."""
     server.create("paused")

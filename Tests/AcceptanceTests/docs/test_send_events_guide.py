@@ -158,7 +158,7 @@ def test_browser_loses_nothing_in_an_outage_and_sends_a_beacon_when_it_leaves(fr
         until(lambda: deployment.count("events.web") == 1, "the beacon")
         deployment.server.kill()
         page.goto(origin)
-        page.evaluate("for (let n = 1; n < 120; n++) track({ n }); flush()")
+        page.evaluate("for (let n = 1; n < 120; n++) track({ n, text: 'é'.repeat(6000) }); flush()")
         page.goto("about:blank")
         deployment.server.start()
         page.goto(origin)

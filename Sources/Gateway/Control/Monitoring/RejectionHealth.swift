@@ -91,7 +91,7 @@ enum RejectionHealth {
     if let token = shown?["token"]?.asString { message += " for the token \(token)" }
     if exists || code != ErrorCode.streamNotFound.rawValue, let detail = shown?["detail"]?.asString
     {
-      message += ": \(HealthProblem.sentence(detail))"
+      message += ": \(detail)"
     } else {
       message += "."
     }
@@ -99,11 +99,13 @@ enum RejectionHealth {
       kind: .streamRejecting, severity: .warning, resource: .init(kind: .stream, name: name),
       since: incident.since, message: message,
       nextStep: "Find the sender with `millrace streams rejections \(name)`, and "
-        + "\(remedy(for: ErrorCode(rawValue: code), of: name)). \(ending)")
+        + "\(remedy(for: ErrorCode(rawValue: code), of: name, exists: exists)). \(ending)")
   }
 
-  private static func remedy(for code: ErrorCode?, of name: String) -> String {
+  private static func remedy(for code: ErrorCode?, of name: String, exists: Bool) -> String {
     switch code {
+    case .streamNotFound where exists:
+      "correct its parameter dead_letter, or create the stream that the parameter names"
     case .streamNotFound:
       "correct its URL, or create the stream with `millrace streams create \(name)`"
     case .notFound, .methodNotAllowed: "make it post to /v1/streams/\(name)/records"

@@ -9,7 +9,7 @@ struct ParsedAppend: Sendable {
   /// The batches that follow `batch`, if the records exceed the log's frame size.
   var laterParts: [AppendBatch] = []
   /// Set if the request names a dead-letter stream, even if it has no invalid record.
-  var deadLetters: (stream: String, frames: [FrameDraft], count: Int)?
+  var deadLetters: DeadLetters?
   /// The content type of a value that is stored as bytes, which the response points out.
   var opaqueType: String?
   /// Advice for a sender that probably expected another result.
@@ -65,7 +65,7 @@ final class AppendInput: Sendable {
     let limits = target.limits
     var body = try limits.inflated(
       body, encoding: headers.contentEncoding, bytesMax: limits.bodyBytesMax)
-    let format = try options.format(of: body, &headers)
+    let format = try options.format(of: body, &headers, isForTable: target.stream.table != nil)
     if format.isText { try body.skipByteOrderMark() }
     guard body.readableBytes > 0 || format == .binaryEvent else {
       throw try headers.closesStream() ? AppendBody.emptyClose : AppendBody.empty
@@ -86,7 +86,7 @@ final class AppendInput: Sendable {
       return try readEach(body, as: format, options, keyPointer, extras, expectedTail)
     }
     var parsed = ParsedAppend()
-    if let stream = options.deadLetterStream { parsed.deadLetters = (stream, [], 0) }
+    if let stream = options.deadLetterStream { parsed.deadLetters = DeadLetters(stream: stream) }
     do throws(Problem) {
       if isSingle, format == .json, keyPointer == nil, headers.recordHeaders.isEmpty {
         parsed.batch = try target.batch(
@@ -107,7 +107,7 @@ final class AppendInput: Sendable {
       guard let stream = options.deadLetterStream,
         [.badJSON, .recordTooLarge, .keyNotFound].contains(error.errorCode)
       else { throw error }
-      parsed.deadLetters = (stream, deadLetter(body, error, headers, extras), 1)
+      parsed.deadLetters = deadLetter(body, error, headers, extras, for: stream)
       return parsed
     }
     if format == .opaque { parsed.opaqueType = headers.contentType ?? AppendBody.unknownType }
@@ -138,7 +138,7 @@ final class AppendInput: Sendable {
       parsed.batch = target.batch(of: reader.partitioner.finish(), extras, expectedTail)
     }
     if let stream = options.deadLetterStream, var letters = reader.deadLetters.take() {
-      parsed.deadLetters = (stream, letters.finish(), letters.count)
+      parsed.deadLetters = letters.finish(for: stream)
     }
     return parsed
   }
@@ -149,10 +149,11 @@ final class AppendInput: Sendable {
       frameBytesMax: gateway.engine.frameBytesMax)
   }
 
-  /// Returns the frames for a body that is one rejected record.
+  /// Encodes a body that is one rejected record.
   private func deadLetter(
-    _ body: ByteBuffer, _ problem: Problem, _ headers: AppendHeaders, _ extras: FrameExtras
-  ) -> [FrameDraft] {
+    _ body: ByteBuffer, _ problem: Problem, _ headers: AppendHeaders, _ extras: FrameExtras,
+    for stream: String
+  ) -> DeadLetters {
     var letters = deadLetterFrames(extras)
     let json = body.withUnsafeReadableBytes { bytes in
       (try? JSONBody(bytes)).map { JSONScanner.flattened($0.value) }
@@ -161,7 +162,7 @@ final class AppendInput: Sendable {
     (json ?? body).withUnsafeReadableBytes {
       letters.add($0, problem, at: .onlyRecord, isJSON: json != nil, keeping: own)
     }
-    return letters.finish()
+    return letters.finish(for: stream)
   }
 
   private func expectedTail() throws(Problem) -> Offset? {

@@ -90,7 +90,9 @@ struct AppendOptions {
   }
 
   /// Returns the format of `body`, and corrects a content type that contradicts it.
-  func format(of body: ByteBuffer, _ headers: inout AppendHeaders) throws(Problem) -> AppendFormat {
+  func format(of body: ByteBuffer, _ headers: inout AppendHeaders, isForTable: Bool) throws(Problem)
+    -> AppendFormat
+  {
     var format = if let declaredFormat { declaredFormat } else { try AppendFormat(headers, body) }
     if format == .opaque, split != nil {
       // Browsers and log shippers label JSON as text or as a form.
@@ -98,8 +100,22 @@ struct AppendOptions {
     } else if format == .opaque, deadLetterStream != nil, headers.contentType == nil {
       // One invalid line is enough to keep NDJSON from being detected.
       format = .ndjson
+    } else if format == .opaque,
+      isForTable || deadLetterStream != nil || query?["key_pointer"] != nil,
+      let detected = Self.jsonFormat(of: body)
+    {
+      // These requests could not store the body as bytes.
+      (format, headers.contentType) = (detected, "application/json")
     }
     return format
+  }
+
+  /// Returns nil unless the body starts like a JSON object.
+  private static func jsonFormat(of body: ByteBuffer) -> AppendFormat? {
+    body.withUnsafeReadableBytes { bytes in
+      guard bytes.first(where: { $0 > 32 }) == UInt8(ascii: "{") else { return nil }
+      return (try? JSONScanner.extent(bytes)) == nil ? .ndjson : .json
+    }
   }
 
   /// Rejects the parameters and headers that do not apply to `format`.

@@ -18,9 +18,10 @@ final class AppendSequence {
   /// would otherwise store the earlier batches twice.
   private static let retriesMax = 200
   private static let retryDelay = Duration.milliseconds(50)
+  private static let reportedShareDivisor = 10
 
   private let request: Request
-  private let deadLetterCount: Int?
+  private let deadLetters: DeadLetters?
   private let memory: BatchMemory.Reservation?
   private var steps: [Step] = []
   private var quotaHolds: [Quota.Hold?] = []
@@ -37,7 +38,7 @@ final class AppendSequence {
   ) throws(Problem) {
     self.request = request
     memory = parsed.memory
-    deadLetterCount = parsed.deadLetters?.count
+    deadLetters = parsed.deadLetters
     try add((parsed.batch.map { [$0] } ?? []) + parsed.laterParts, appender, isDeadLetters: false)
     guard let stream = deadLetterStream, let frames = parsed.deadLetters?.frames, !frames.isEmpty
     else { return }
@@ -87,13 +88,28 @@ final class AppendSequence {
     current += 1
     guard current == steps.count else { return start() }
     let hasNewLetters = steps[current - 1].isDeadLetters && !stored[0].appended.isDuplicate
-    if hasNewLetters, let deadLetterCount { request.loop.metrics.countDeadLetters(deadLetterCount) }
+    let count = ranges.reduce(0) {
+      $0 + $1.offsets.upperBound.distance(from: $1.offsets.lowerBound)
+    }
+    if hasNewLetters, let deadLetters { report(deadLetters, besides: count) }
     quotaHolds = []
     let response = AppendResponse.text(
-      count: ranges.reduce(0) { $0 + $1.offsets.upperBound.distance(from: $1.offsets.lowerBound) },
-      isDuplicate: isDuplicate, AppendResponse.merged(ranges), deadLettered: deadLetterCount,
+      count: count, isDuplicate: isDuplicate, AppendResponse.merged(ranges),
+      deadLettered: deadLetters?.count,
       request.loop.allocator)
     request.respond(200, Request.json, response)
+  }
+
+  /// A sender with a wrong setting gets 200 for every request, so a large share of dead letters counts as a rejection.
+  private func report(_ letters: DeadLetters, besides storedCount: Int) {
+    request.loop.metrics.countDeadLetters(letters.count)
+    let total = letters.count + storedCount
+    guard letters.count * Self.reportedShareDivisor >= total, var problem = letters.firstProblem
+    else { return }
+    problem.detail =
+      "\(letters.count) of \(total) records went to the dead-letter stream \"\(letters.stream)\". "
+      + "The first one had this error: \(problem.detail)"
+    request.noteRejection(problem)
   }
 
   private func fail(_ problem: Problem) {

@@ -3,6 +3,15 @@ import GatewayCore
 import NIOCore
 import Wire
 
+/// The rejected records of one append.
+struct DeadLetters: Sendable {
+  let stream: String
+  var frames: [FrameDraft] = []
+  var count = 0
+  /// The reason for the first one.
+  var firstProblem: Problem?
+}
+
 /// The frames depend only on the request and the limits, so a retry builds the same frames with the same keys.
 struct DeadLetterFrames {
   /// An upper bound on the headers of a dead letter without its envelope, and on the overhead of a frame.
@@ -12,6 +21,7 @@ struct DeadLetterFrames {
   /// The number of rejected records. An oversized one takes several dead letters.
   private(set) var count = 0
   private(set) var byteCount = 0
+  private var firstProblem: Problem?
   private let source: String
   private let extras: FrameExtras
   private let valueBytesMax: Int
@@ -36,6 +46,7 @@ struct DeadLetterFrames {
     isJSON: Bool, envelope: ByteBuffer? = nil, keeping own: [(name: String, value: String)] = []
   ) {
     count += 1
+    if count == 1 { firstProblem = problem }
     // Headers are also sent as HTTP headers, so only printable ASCII is kept.
     let error = problem.detail.utf8.prefix(Self.errorBytesMax).map {
       (32..<127).contains($0) ? $0 : UInt8(ascii: "?")
@@ -113,9 +124,8 @@ struct DeadLetterFrames {
     frames.append(last.finish())
   }
 
-  /// Returns the frames in order.
-  mutating func finish() -> [FrameDraft] {
+  mutating func finish(for stream: String) -> DeadLetters {
     finishFrame()
-    return frames
+    return DeadLetters(stream: stream, frames: frames, count: count, firstProblem: firstProblem)
   }
 }

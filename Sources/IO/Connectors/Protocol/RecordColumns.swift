@@ -1,4 +1,5 @@
 // Infers a schema from a stream's records, for destinations that require one.
+import RunJournals
 import Wire
 
 /// The schema only grows, because destinations drop the columns that a schema omits.
@@ -38,10 +39,17 @@ package struct RecordColumns: Equatable {
       if record.key != nil { isNew = add("key", .string) }
       guard record.contentType != nil else { return add("value", Self.kind(record.value)) || isNew }
       let hasType = add("content_type", .string)
-      return add("value_base64", .string) || hasType || isNew
+      let hasValue = add("value_base64", .string)
+      return record.labelledObject.map { add(membersOf: $0) } == true || hasValue || hasType
+        || isNew
     }
-    JSONScanner.forEachMember(in: record.value) { name, range in
-      let value = UnsafeRawBufferPointer(rebasing: record.value[range])
+    return add(membersOf: record.value)
+  }
+
+  private mutating func add(membersOf object: UnsafeRawBufferPointer) -> Bool {
+    var isNew = false
+    JSONScanner.forEachMember(in: object) { name, range in
+      let value = UnsafeRawBufferPointer(rebasing: object[range])
       if add(name, Self.kind(value)) { isNew = true }
       return true
     }

@@ -1,5 +1,6 @@
 // Encodes records and states as Airbyte messages for a destination.
 import NIOCore
+import RunJournals
 import Wire
 
 /// Encodes the messages of one destination stream.
@@ -59,7 +60,8 @@ struct SinkEncoder {
     buffer.writeStaticString("}}\n")
   }
 
-  /// Wraps the value and its key in an object, because destinations accept only objects.
+  /// Wraps the value and its key in an object, because destinations accept only objects. A JSON object with another
+  /// content type also keeps its members, which come last, so that they win over the wrapper's names.
   private func writeWrapped(_ record: RecordView, into buffer: inout ByteBuffer) {
     buffer.writeStaticString("{")
     if let key = record.key {
@@ -72,7 +74,14 @@ struct SinkEncoder {
       JSONText.writeEscapedString(contentType, into: &buffer)
       buffer.writeStaticString(",\"value_base64\":\"")
       Base64.encode(record.value, .standard, into: &buffer)
-      buffer.writeStaticString("\"}")
+      buffer.writeStaticString("\"")
+      if let members = record.labelledObject?.dropFirst().dropLast(),
+        members.contains(where: { $0 > 32 })
+      {
+        buffer.writeStaticString(",")
+        JSONScanner.writeFlattened(UnsafeRawBufferPointer(rebasing: members), into: &buffer)
+      }
+      buffer.writeStaticString("}")
     } else {
       buffer.writeStaticString("\"value\":")
       buffer.writeBytes(record.value)

@@ -1,5 +1,6 @@
 // Finds out which top-level fields the inputs of a view have, so that its unqualified names can be bound.
 import EngineCore
+import RunJournals
 import Wire
 
 /// Reads each input once, and only until every field in question has occurred. As for an ad-hoc statement, a field is
@@ -131,8 +132,8 @@ final class FieldSearch {
             chunk.forEachRecord(from: unread.lowerBound) { record in
               if record.contentType == nil {
                 examine(record.value)
-              } else if let extent = try? JSONScanner.recordExtent(record.value) {
-                examine(UnsafeRawBufferPointer(rebasing: record.value[extent.range]))
+              } else if let object = record.labelledObject {
+                examine(object)
               }
               return scan.found.count < names.count
             }
