@@ -5138,7 +5138,8 @@ components:
       in: query
       description: |
         Set to `body` to derive an idempotency key from the request, for senders that cannot set `Idempotency-Key`. An
-        identical request within ten minutes is then a duplicate.
+        identical request within ten minutes is then a duplicate. While the first one is in progress, it gets 429
+        `overloaded` instead of 409.
       schema: { type: string, enum: [body] }
     from:
       name: from

@@ -324,7 +324,7 @@ package final class Request {
     }
     var problem = problem.withClusterLimit(of: engine)
     noteRejection(problem)
-    problem = problem.retriableByOTLP(ifSentAs: head)
+    problem = problem.adaptedToShipper(of: head)
     respond(
       problem.status, problem.responseHeaders,
       problem.document(requestID: exchange.requestID))

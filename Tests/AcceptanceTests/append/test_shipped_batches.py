@@ -41,6 +41,16 @@ def test_a_backlog_of_short_lines_is_one_batch(server, stream):
     assert response.json["ranges"] == [{"shard": 0, "start": "0", "end": "200000"}]
 
 
+def test_a_retry_during_the_first_attempt_gets_a_status_that_shippers_retry(server, name):
+    server.create(name, {"shards": 4})
+    for attempt in range(5):
+        body = b"".join(b'{"k":%d,"at":%d}\n' % (n, attempt) for n in range(20))
+        with concurrent.futures.ThreadPoolExecutor(16) as pool:
+            futures = [pool.submit(post, server, name, "deduplicate=body&key_pointer=/k", body) for _ in range(16)]
+        assert {future.result().status for future in futures} <= {200, 429}
+    assert len(server.read_all(name)) == 100
+
+
 def test_invalid_and_excessive_zstd_is_rejected(server, stream):
     headers, body = {**NDJSON, "Content-Encoding": "zstd"}, zstandard.compress(b"1\n" * 1000)
     for invalid in body[:-1], body + b"x", b"1\n", b"":
