@@ -70,7 +70,7 @@ def load(server, reference, rng, stream, table):
             assert server.append(stream, lines, {"Content-Type": "application/x-ndjson"}, shard, raw=True).status == 200
             body = rng.choice([b'{"a":1,"n":1}', b"\xff\x00{", b"text"])
             assert server.append(stream, body, {"Content-Type": "image/png"}, shard, raw=True).status == 200
-            rows += [fields for _, fields in records] + [{}]
+            rows += [fields for _, fields in records] + [{"a": 1, "n": 1} if body.endswith(b"}") else {}]
         for offset, fields in enumerate(rows):
             values = [shard, offset, *(fields.get(name) for name in [*FIELDS, "a.p"])]
             reference.execute(f"INSERT INTO {table} VALUES ({', '.join('?' * len(values))})", values)
