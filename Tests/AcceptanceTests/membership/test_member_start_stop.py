@@ -62,8 +62,9 @@ def test_ipv6_works_as_ipv4_does():
                 one.bind(("::1", 0))
         except OSError as error:
             pytest.skip(f"IPv6 is not available: {error}")
-        for _ in range(5):
-            crowd.add(host="::1", port=free_port_of_two(network))
+        with contextlib.ExitStack() as held:
+            for _ in range(5):
+                crowd.add(host="::1", port=free_port_of_two(network, held))
         last = crowd.start()
         seconds = crowd.wait_agreed(10) - last
         assert seconds <= 2 * PATIENCE
@@ -77,17 +78,17 @@ def test_ipv6_works_as_ipv4_does():
         crowd.wait_told("left", crowd[3], 5, since=left)
 
 
-def free_port_of_two(network):
-    """A port of ::1 whose neighbour is free as well, for --http."""
+def free_port_of_two(network, held):
+    """Returns a free port of ::1 whose successor is free for --http. `held` keeps both, so pairs cannot overlap."""
     while True:
-        with network.socket(socket.AF_INET6) as one, network.socket(socket.AF_INET6) as other:
-            one.bind(("::1", 0))
-            port = one.getsockname()[1]
-            if port == 65535:
-                continue
-            with contextlib.suppress(OSError):
-                other.bind(("::1", port + 1))
-                return port
+        one, other = (held.enter_context(network.socket(socket.AF_INET6)) for _ in range(2))
+        one.bind(("::1", 0))
+        port = one.getsockname()[1]
+        if port == 65535:
+            continue
+        with contextlib.suppress(OSError):
+            other.bind(("::1", port + 1))
+            return port
 
 
 def test_names_are_resolved():
