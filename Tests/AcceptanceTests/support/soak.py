@@ -126,8 +126,9 @@ def gauges(server: Server) -> dict[str, float]:
             kind = line.rpartition(" ")[2]
         elif not line.startswith("#"):
             name, _, value = line.rpartition(" ")
-            # Those of answers are soon all there: each route with each of its statuses. Stalls are a busy machine's.
-            found["series"] += not name.startswith(("millrace_http_requests_total", "millrace_loop_stall"))
+            # A series for a status or an error code appears with its first use, and both come from fixed lists.
+            # Stalls depend on the machine's load.
+            found["series"] += not re.search(r'^millrace_loop_stall|[{,](status|code)="', name)
             if kind == "gauge" and not name.startswith(NO_COUNTS):
                 found[name] = float(value)
     return found
