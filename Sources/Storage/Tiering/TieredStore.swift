@@ -127,6 +127,16 @@ package final class TieredStore: LogStore, LayeredStore, ScrubbingStore {
     }
   }
 
+  /// Journals are never tiered.
+  package func removeTrimmed(
+    _ id: ShardID, before end: Offset, reply: @escaping @Sendable (ScrubOutcome) -> Void
+  ) {
+    guard let inner = inner as? any ScrubbingStore else {
+      return reply(.waiting(.unsupportedStore))
+    }
+    inner.removeTrimmed(id, before: end, reply: reply)
+  }
+
   /// Searches the objects of related stores, even if the shard is not tiered or open here. *(shard's executor)*
   package func scrubCopies(
     of id: ShardID, keys: ErasureMask, reply: @escaping @Sendable (ScrubOutcome) -> Void

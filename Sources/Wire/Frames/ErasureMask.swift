@@ -32,10 +32,13 @@ package struct ErasureMask: Equatable, Sendable {
     package let key: ErasedKey
     /// The shard's tail when the key was erased. Later records of the key are kept.
     package let end: Offset
+    /// Whether the records that delete the key stay visible, because a reader has not received one of them yet.
+    package let keepsDeletes: Bool
 
-    package init(key: ErasedKey, end: Offset) {
+    package init(key: ErasedKey, end: Offset, keepsDeletes: Bool = false) {
       self.key = key
       self.end = end
+      self.keepsDeletes = keepsDeletes
     }
   }
 
@@ -54,9 +57,13 @@ package struct ErasureMask: Equatable, Sendable {
     keyHashes = entriesByHash.keys.sorted()
   }
 
-  package func matches(key: UnsafeRawBufferPointer, at offset: Offset) -> Bool {
-    guard offset < end, let entries = entriesByHash[KeyHash.xxh64(key)] else { return false }
-    return entries.contains { offset < $0.end && $0.key.matches(key) }
+  package func matches(_ record: RecordView) -> Bool {
+    guard record.offset < end, let key = record.key,
+      let entries = entriesByHash[KeyHash.xxh64(key)]
+    else { return false }
+    return entries.contains {
+      record.offset < $0.end && $0.key.matches(key) && !($0.keepsDeletes && record.deletesKey)
+    }
   }
 
   /// Returns a copy of `chunk` with placeholders for the matching records, or nil if none matches. Every buffer and
@@ -85,9 +92,7 @@ package struct ErasureMask: Equatable, Sendable {
         guard header.baseOffset < end, !header.flags.contains(.plain) else { continue }
         var offsets: [Offset] = []
         _ = header.forEachRecord(in: frame, from: header.baseOffset) { record in
-          if let key = record.key, matches(key: key, at: record.offset) {
-            offsets.append(record.offset)
-          }
+          if matches(record) { offsets.append(record.offset) }
           return true
         }
         guard !offsets.isEmpty else { continue }

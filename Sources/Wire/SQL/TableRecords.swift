@@ -43,6 +43,9 @@ extension RecordView {
   /// Whether the record is `null` and has a key, which deletes that key from a table.
   package var isTombstone: Bool { fitsTable && value.first == UInt8(ascii: "n") }
 
+  /// Whether the record removes its key from a table, and from any reader that mirrors the stream.
+  package var deletesKey: Bool { isTombstone || fitsTable && deleteMarker == true }
+
   /// Whether the delete marker of change data capture is set, or nil if the record does not have that field.
   package var deleteMarker: Bool? {
     guard contentType == nil else { return nil }

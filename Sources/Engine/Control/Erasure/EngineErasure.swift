@@ -33,7 +33,7 @@ extension Engine {
   /// Hides the existing records of `keys` on every node, and schedules their removal from storage. A call that fails
   /// can be repeated.
   package func erase(
-    keys: [[UInt8]], in stream: Stream, on executor: any Executor,
+    keys: [[UInt8]], in stream: Stream, origin: ErasureOrigin? = nil, on executor: any Executor,
     reply: @escaping CatalogReply<ErasureReceipt>
   ) {
     let finish: CatalogReply<ErasureReceipt> = { result in executor.run { reply(result) } }
@@ -65,7 +65,7 @@ extension Engine {
       }
       changeErasures(of: stream, on: executor, reply: stored) {
         [time = catalog.time] erasures throws(CatalogError) in
-        try erasures.add(keys, ends: ends, now: time.now)
+        try erasures.add(keys, ends: ends, now: time.now, origin: origin)
       }
     }
   }

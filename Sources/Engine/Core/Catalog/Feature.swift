@@ -37,6 +37,8 @@ package enum Feature: String, CaseIterable, Sendable {
   case tiering
   /// Erased keys, whose records an earlier release would return, and their placeholders in frames.
   case erasure
+  /// Unfinished erasures in the state or the journal of a resource, which an earlier release would forget.
+  case stateErasure = "erasure-2"
   /// Declared tables, whose journals an earlier release would delete, and statements that use what a source declares.
   case tables
   /// Views with stages, `refresh`, shared `DISTINCT` values, or names that were bound by the fields of their inputs.

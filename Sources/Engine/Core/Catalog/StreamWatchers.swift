@@ -38,7 +38,7 @@ final class StreamWatchers: Sendable {
 
   func replace(_ before: Stream?, with now: Stream?) {
     if (now ?? before)?.spec.tier != nil,
-      before?.spec != now?.spec || before?.erasures?.generation != now?.erasures?.generation
+      before?.spec != now?.spec || before?.erasures?.revision != now?.erasures?.revision
     {
       tierChanges.wrappingAdd(1, ordering: .relaxed)
     }

@@ -8,6 +8,31 @@ package struct ErasureSummary: Sendable, Equatable {
   package var requestedAt: Timestamp
   package var keyCount: Int
   package var completedAt: Timestamp?
+  /// The readers, such as `subscription mirror`, that had not received a delete record when it had to be removed.
+  package var missedBy: [String] = []
+}
+
+/// The erasure that began a cascade. Each of its parts in other resources refers to it while it is pending.
+package struct ErasureOrigin: Sendable, Hashable {
+  /// The incarnation of the stream.
+  package var stream: UInt64
+  package var id: UInt64
+
+  package init(stream: UInt64, id: UInt64) { (self.stream, self.id) = (stream, id) }
+
+  package var value: JSONValue { [.integer(Int64(stream)), .integer(Int64(id))] }
+
+  package init?(_ value: JSONValue) {
+    guard let numbers = value.unsignedIntegers, numbers.count == 2 else { return nil }
+    self.init(stream: numbers[0], id: numbers[1])
+  }
+}
+
+extension JSONValue {
+  fileprivate var unsignedIntegers: [UInt64]? {
+    let numbers = asArray?.compactMap { $0.asInteger.flatMap { UInt64(exactly: $0) } }
+    return numbers?.count == asArray?.count ? numbers : nil
+  }
 }
 
 /// A stream keeps this member for the rest of its life, because its frames may contain placeholders.
@@ -18,9 +43,14 @@ package struct ErasureSummary: Sendable, Equatable {
 package struct StreamErasures: Sendable, Equatable {
   package struct Pending: Sendable, Equatable {
     package var summary: ErasureSummary
-    var keys: [ErasedKey]
+    package var keys: [ErasedKey]
     /// The tail of each shard. A key can be in any shard, because clients may choose the shard.
     package var ends: [Offset]
+    /// While a reader has not received a delete record of the keys: for each shard, the offset after the last such
+    /// record, or 0. The delete records of the keys stay visible, and the removal waits.
+    package var keptDeletes: [Offset]?
+    /// The cascades that include this erasure.
+    package var origins: [ErasureOrigin] = []
   }
 
   /// The reason that one shard has not finished.
@@ -49,26 +79,43 @@ package struct StreamErasures: Sendable, Equatable {
 
   /// The ID of the latest erasure, or 0.
   package var generation: UInt64 { pending.last?.summary.id ?? completedThrough }
+  /// Rises whenever the masks hide more records.
+  package var revision: UInt64 { generation - UInt64(pending.count { $0.keptDeletes != nil }) }
+  /// The ID up to which no erasure keeps a delete record.
+  package var removableThrough: UInt64 {
+    pending.prefix { $0.keptDeletes == nil }.last?.summary.id ?? completedThrough
+  }
   package var completedThrough: UInt64 { recent.last?.id ?? 0 }
   package var isFinished: Bool { pending.isEmpty }
   package var pendingKeys: Int { pending.reduce(0) { $0 + $1.keys.count } }
 
   /// Adds an erasure, unless it only repeats the latest one.
   /// - Throws: `.limit` if too many are pending. Nothing has changed then.
-  package mutating func add(_ keys: [[UInt8]], ends: [Offset], now: Timestamp) throws(CatalogError)
-  {
+  package mutating func add(
+    _ keys: [[UInt8]], ends: [Offset], now: Timestamp, keptDeletes: [Offset]? = nil,
+    origin: ErasureOrigin? = nil
+  ) throws(CatalogError) {
     func hashed(for id: UInt64) -> [ErasedKey] {
       let salt = Self.salt(of: id)
       return keys.map { ErasedKey($0, salt: salt) }
     }
-    if let last = pending.last, last.ends == ends, last.keys == hashed(for: generation) { return }
-    // An ID from the clock is not reused after a backup is restored.
-    let id = max(generation + 1, UInt64(clamping: now.milliseconds))
+    if let last = pending.last, last.ends == ends, last.keys == hashed(for: generation) {
+      if let origin, !last.origins.contains(origin) {
+        pending[pending.count - 1].origins.append(origin)
+      }
+      return
+    }
+    // An ID from the clock is not reused after a backup is restored. The step of 2 makes `revision` rise.
+    let id = max(generation + 2, UInt64(clamping: now.milliseconds))
     let summary = ErasureSummary(id: id, requestedAt: now, keyCount: keys.count)
-    let all = pending + [Pending(summary: summary, keys: hashed(for: id), ends: ends)]
+    let added = Pending(
+      summary: summary, keys: hashed(for: id), ends: ends, keptDeletes: keptDeletes,
+      origins: [origin].compactMap { $0 })
+    let all = pending + [added]
     let keysMax = min(Self.pendingKeysMax, Self.maskEntriesMax / ends.count)
     guard pendingKeys + keys.count <= keysMax,
-      Self.encode(all).readableBytes <= Self.pendingBytesMax
+      Self.encode(all).readableBytes + all.reduce(0, { $0 + $1.detailBytesMax })
+        <= Self.pendingBytesMax
     else {
       throw .limit(
         "The stream has \(pending.count) unfinished erasures with \(pendingKeys) keys. The limit "
@@ -97,7 +144,10 @@ package struct StreamErasures: Sendable, Equatable {
   package func mask(ofShard index: Int, through id: UInt64 = .max) -> ErasureMask? {
     let included = pending.prefix { $0.summary.id <= id }
     let entries = included.filter { $0.ends[index] > .zero }.flatMap { erasure in
-      erasure.keys.map { ErasureMask.Entry(key: $0, end: erasure.ends[index]) }
+      let keepsDeletes = erasure.keptDeletes.map { $0[index] > .zero } ?? false
+      return erasure.keys.map {
+        ErasureMask.Entry(key: $0, end: erasure.ends[index], keepsDeletes: keepsDeletes)
+      }
     }
     guard let last = included.last, !entries.isEmpty else { return nil }
     return ErasureMask(generation: last.summary.id, entries: entries)
@@ -108,6 +158,21 @@ package struct StreamErasures: Sendable, Equatable {
     let keys = pending.prefix { $0.summary.id <= id }.flatMap(\.keys)
     return ErasureMask(
       generation: id, entries: keys.map { ErasureMask.Entry(key: $0, end: Offset(.max)) })
+  }
+
+  /// Hides the delete records that an erasure has kept, so that its removal can start.
+  package mutating func releaseDeletes(of id: UInt64, missedBy readers: [String]) {
+    guard let index = pending.firstIndex(where: { $0.summary.id == id && $0.keptDeletes != nil })
+    else { return }
+    pending[index].keptDeletes = nil
+    pending[index].summary.missedBy = readers
+  }
+
+  /// The erasures of a stream that has no readers any more.
+  package var withoutKeptDeletes: StreamErasures {
+    var result = self
+    for index in pending.indices { result.pending[index].keptDeletes = nil }
+    return result
   }
 
   /// Records a shard's progress, and completes the erasures that every shard has finished. Their hashes are dropped.
@@ -136,7 +201,7 @@ package struct StreamErasures: Sendable, Equatable {
 
   /// Returns the erasures of a stream that consists of only this shard. None of the pending ones has any progress.
   package func only(shard index: Int) -> StreamErasures {
-    var result = self
+    var result = withoutKeptDeletes
     for number in pending.indices { result.pending[number].ends = [pending[number].ends[index]] }
     (result.scrubbed, result.obstacle) = (isFinished ? [] : [0], nil)
     return result
@@ -146,12 +211,30 @@ package struct StreamErasures: Sendable, Equatable {
   package mutating func clamp(to tails: [Offset]) {
     for index in pending.indices {
       pending[index].ends = zip(pending[index].ends, tails).map { min($0, $1) }
+      pending[index].keptDeletes = pending[index].keptDeletes.map { zip($0, tails).map(min) }
     }
     if Invariants.isEnabled { checkInvariants() }
   }
 }
 
 // MARK: - Stored form
+
+extension StreamErasures.Pending {
+  /// Nil if there are none. An earlier release ignores them, and then hides delete records at once.
+  fileprivate var details: JSONValue? {
+    var members = JSONObject()
+    members["kept_deletes"] = keptDeletes.map { .array($0.map { .integer(Int64($0.rawValue)) }) }
+    if !origins.isEmpty { members["origins"] = .array(origins.map(\.value)) }
+    if !summary.missedBy.isEmpty {
+      members["missed_by"] = .array(summary.missedBy.map(JSONValue.string))
+    }
+    return members.isEmpty ? nil : .object(members)
+  }
+
+  fileprivate var detailBytesMax: Int {
+    (keptDeletes.map { 40 + 12 * $0.count } ?? 0) + 60 * origins.count
+  }
+}
 
 extension StreamErasures {
   private static let digestBytes = 32
@@ -173,6 +256,11 @@ extension StreamErasures {
         "shard": .integer(Int64(obstacle.shard)), "reason": .string(obstacle.reason),
       ]
     }
+    var details = JSONObject()
+    for erasure in recent.map({ Pending(summary: $0, keys: [], ends: []) }) + pending {
+      details[String(erasure.summary.id)] = erasure.details
+    }
+    if !details.isEmpty { members["details"] = .object(details) }
     return .object(members)
   }
 
@@ -200,6 +288,21 @@ extension StreamErasures {
         return nil
       }
       return Obstacle(shard: Int(shard), reason: reason)
+    }
+    guard let details = try reader.optional("details", { $0.asObject }) else { return }
+    func missedBy(_ id: UInt64) -> [String] {
+      details[String(id)]?["missed_by"]?.asArray?.compactMap(\.asString) ?? []
+    }
+    for index in recent.indices { recent[index].missedBy = missedBy(recent[index].id) }
+    for (index, id) in decoded.map(\.summary.id).enumerated() {
+      let stored = details[String(id)]
+      pending[index].summary.missedBy = missedBy(id)
+      pending[index].origins = stored?["origins"]?.asArray?.compactMap(ErasureOrigin.init) ?? []
+      guard let kept = stored?["kept_deletes"] else { continue }
+      guard let offsets = kept.unsignedIntegers, offsets.count == shardCount else {
+        throw reader.damage("erasures.details")
+      }
+      pending[index].keptDeletes = offsets.map { Offset($0) }
     }
   }
 

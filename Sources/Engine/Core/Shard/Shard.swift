@@ -140,7 +140,7 @@ public final class Shard: Sendable {
       shard.hasErasures.store(true, ordering: .releasing)
     }
     for shard in shards {
-      shard.publishedGeneration.store(erasures.generation, ordering: .releasing)
+      shard.publishedGeneration.store(erasures.revision, ordering: .releasing)
     }
   }
 

@@ -89,7 +89,9 @@ final class DeletedErasureSweeper {
   {
     let keys = erasures.maskOfAllOffsets(through: erasures.generation)
     return stream.shards.enumerated().map { index, id in
-      tier.scrubber(ofDeleted: id, mask: erasures.mask(ofShard: index), keys: keys, on: executor)
+      tier.scrubber(
+        ofDeleted: id, mask: erasures.withoutKeptDeletes.mask(ofShard: index), keys: keys,
+        on: executor)
     }
   }
 

@@ -5,6 +5,18 @@ package protocol ScrubbingStore {
   /// Replaces the records that `mask` matches with placeholders, in every file or object of an open shard. The caller
   /// repeats the call until it is done, one at a time for each shard. *(shard's executor; replies there)*
   func scrub(_ shard: ShardID, mask: ErasureMask, reply: @escaping @Sendable (ScrubOutcome) -> Void)
+
+  /// Removes every byte of the records before `end` from the files of an open journal shard, which is already trimmed
+  /// at least that far. The caller repeats the call until it is done, one at a time for each shard.
+  /// *(shard's executor; replies there)*
+  func removeTrimmed(
+    _ shard: ShardID, before end: Offset, reply: @escaping @Sendable (ScrubOutcome) -> Void)
+}
+
+extension ScrubbingStore {
+  package func removeTrimmed(
+    _ shard: ShardID, before end: Offset, reply: @escaping @Sendable (ScrubOutcome) -> Void
+  ) { reply(.waiting(.unsupportedStore)) }
 }
 
 package enum ScrubOutcome: Sendable {
