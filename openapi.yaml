@@ -6446,6 +6446,11 @@ components:
           $ref: "#/components/schemas/StreamLimitsResponse"
         created_at: { $ref: "#/components/schemas/Time" }
         stats: { $ref: "#/components/schemas/StreamStats" }
+        erasure_revision:
+          description: |
+            Changes whenever an erasure hides records, so that a client can discard the records that it has kept.
+            Present when one stream is requested with `stats=true`, and a key has been erased from it.
+          $ref: "#/components/schemas/UInt64"
         tier:
           description: Absent if the stream was never tiered, and null if tiering was turned off.
           anyOf:

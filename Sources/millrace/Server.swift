@@ -368,6 +368,7 @@ extension Configuration {
     settings.shardLimits.deliveryIDsMax = deliveryIDsMax
     settings.shardLimits.producersMax = producersMax
     settings.eraseInterval = eraseInterval
+    settings.eraseReaderTimeout = eraseReaderTimeout
     settings.keepsExpiredData = rehearse
     return settings
   }

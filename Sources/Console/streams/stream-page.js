@@ -49,7 +49,7 @@ export function streamPage({ name, query, signal }) {
   const header = h("div");
   const panel = h("div", { class: "stack" });
   /**
-   * The panel is rebuilt when the stream is deleted or replaced, or becomes a table.
+   * The panel is rebuilt when the stream is deleted or replaced, becomes a table, or has records erased.
    * @type {string | undefined}
    */
   let panelKey;
@@ -102,7 +102,8 @@ export function streamPage({ name, query, signal }) {
     );
     if (stream && tab === "settings") update(panel, settingsTab(stream, request));
     // Appends to a stream that does not exist are rejected too.
-    const key = tab === "rejections" ? tab : stream ? `${stream.incarnation} ${tab}` : undefined;
+    const erasures = tab === "records" ? stream?.erasure_revision : "";
+    const key = tab === "rejections" ? tab : stream ? `${stream.incarnation} ${tab} ${erasures}` : undefined;
     if (key === panelKey) return;
     panelKey = key;
     panelVisit.abort();

@@ -14,6 +14,7 @@ import { table } from "../ui/table.js";
  * @typedef {object} Stream A stream with `stats=true`.
  * @property {string} name
  * @property {string} incarnation
+ * @property {string} [erasure_revision]
  * @property {number} shards
  * @property {{age: string | null, bytes: string | null}} retention
  * @property {Record<string, string>} labels

@@ -26,6 +26,7 @@ extension ActiveSubscription {
     let dropped = failures.map { $0.wasLastDropped ? $0.count : 0 } ?? 0
     return PendingWork(
       records: max(unsettled, summary.deadLettersWaiting) + dropped,
-      isInProgress: isSending || summary.inFlight > 0 || summary.deadLettersWaiting > 0)
+      isInProgress: isSending || summary.inFlight > 0 || summary.deadLettersWaiting > 0,
+      position: summary.cursors.prefix(session.stream.shards.count).map(\.floor))
   }
 }

@@ -1,4 +1,4 @@
-// Determines the work that a query or view still has to do on an input that is about to expire.
+// Determines the work that a query or view still has to do on one of its inputs.
 import EngineCore
 import Wire
 
@@ -9,12 +9,15 @@ extension Queries {
       status(of: query, on: query.journal.executor) { status in
         guard let status else { return reply(nil) }
         let inputs = query.spec.inputs.indices.filter { query.spec.inputs[$0].stream == stream.use }
-        let records =
-          inputs.map {
-            stream.countRecords(from: status.position?.tables.dropFirst($0).first?.offsets)
-          }.max() ?? 0
+        let positions = inputs.map { status.position?.tables.dropFirst($0).first?.offsets }
+        let records = positions.map(stream.countRecords).max() ?? 0
+        let position = stream.shards.map { shard in
+          positions.map { $0?.dropFirst(shard.index).first ?? .zero }.min() ?? shard.tail
+        }
         let isStopped = status.state == .paused || status.state == .failed
-        reply(PendingWork(records: records, isInProgress: records > 0 && !isStopped))
+        reply(
+          PendingWork(records: records, isInProgress: records > 0 && !isStopped, position: position)
+        )
       }
     }
   }

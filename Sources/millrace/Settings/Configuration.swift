@@ -272,6 +272,13 @@ struct Configuration: Sendable, Equatable {
       "erase-interval", "How often stored data is rewritten to remove the bytes of erased keys.",
       \.eraseInterval, in: .zero ... .seconds(30 * 86_400)))
   var eraseInterval: Duration = EngineSettings().eraseInterval
+
+  @Declared(
+    .duration(
+      "erase-reader-timeout",
+      "How long an erasure keeps a delete record that a reader has not received.",
+      \.eraseReaderTimeout, in: .zero ... .seconds(30 * 86_400)))
+  var eraseReaderTimeout: Duration = EngineSettings().eraseReaderTimeout
   @Declared(.choice("log-level", "Minimum level of log messages.", \.logLevel))
   var logLevel: Logger.Level = .info
   @Declared(.choice("log-format", "Format of the log on standard error.", \.logFormat))

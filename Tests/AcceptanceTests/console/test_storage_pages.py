@@ -56,6 +56,16 @@ def test_erase_a_key_after_a_dry_run(console, server, stream):
     check(console, "erase-status")
 
 
+def test_an_open_page_drops_erased_records(console, server, stream):
+    for key in ("ada", "bob"):
+        server.append(stream, 1, {"Record-Key": key})
+    console.open(server, f"/console/streams/{stream}")
+    expect(console.rows("Records")).to_contain_text(["bob", "ada"])
+    assert server.request("POST", f"/v1/streams/{stream}:erase", {"key": "ada"}).status == 200
+    expect(console.rows("Records")).to_have_count(1)
+    expect(console.rows("Records")).to_contain_text("bob")
+
+
 def test_only_what_the_server_accepts_is_offered(console, fresh, tmp_path):
     server = fresh().start()
     manager = Tokens(server.port, tmp_path / "foreign").make("manager", ["streams:manage:*"])

@@ -8,6 +8,8 @@ package struct ErasureReceipt: Sendable {
   package var stream: Stream
   /// For each shard, the offset from which records of the keys are kept.
   package var ends: [Offset]
+  /// The readers for which delete records of the keys stay visible.
+  package var readersBehind: [any JournaledReader] = []
 }
 
 package struct ErasureStatus: Sendable {
@@ -51,22 +53,34 @@ extension Engine {
         return finish(.failure(error == .gone ? .notFound : .failed("\(error)", applied: .no)))
       }
       let ends = stream.shards.map(\.tail)
-      let stored: CatalogReply<Stream> = onSuccess(else: finish) { [self] changed in
-        let receipt = ErasureReceipt(
-          id: changed.erasures?.generation ?? 0, stream: changed, ends: ends)
-        ErasureConfirmation(self, on: executor).request(for: changed) { [self] result in
-          if let failure = result.failure {
-            return finish(
-              .failure(.failed("the erasure is stored, but \(failure)", applied: .maybe)))
+      ReaderPositions.collect(of: stream, in: self, on: executor) { [self] positions in
+        positions.findUndeliveredDeletes(of: keys, before: ends, in: self, on: executor) {
+          [self] kept in
+          let stored: CatalogReply<Stream> = onSuccess(else: finish) { [self] changed in
+            let receipt = ErasureReceipt(
+              id: changed.erasures?.generation ?? 0, stream: changed, ends: ends,
+              readersBehind: kept.map(positions.readers) ?? [])
+            confirm(receipt, keyCount: keys.count, on: executor, reply: finish)
           }
-          catalog.erasures.requestedKeys.wrappingAdd(keys.count, ordering: .relaxed)
-          finish(.success(receipt))
+          changeErasures(of: stream, on: executor, reply: stored) {
+            [time = catalog.time] erasures throws(CatalogError) in
+            try erasures.add(keys, ends: ends, now: time.now, keptDeletes: kept, origin: origin)
+          }
         }
       }
-      changeErasures(of: stream, on: executor, reply: stored) {
-        [time = catalog.time] erasures throws(CatalogError) in
-        try erasures.add(keys, ends: ends, now: time.now, origin: origin)
+    }
+  }
+
+  private func confirm(
+    _ receipt: ErasureReceipt, keyCount: Int, on executor: any Executor,
+    reply: @escaping CatalogReply<ErasureReceipt>
+  ) {
+    ErasureConfirmation(self, on: executor).request(for: receipt.stream) { [self] result in
+      if let failure = result.failure {
+        return reply(.failure(.failed("the erasure is stored, but \(failure)", applied: .maybe)))
       }
+      catalog.erasures.requestedKeys.wrappingAdd(keyCount, ordering: .relaxed)
+      reply(.success(receipt))
     }
   }
 
@@ -95,7 +109,12 @@ extension Engine {
     guard let oldest = status.pending.first?.requestedAt else { return status }
     let start = Timestamp(milliseconds: oldest.milliseconds + settings.eraseInterval.milliseconds)
     status.startsBy = start
-    if let obstacle = erasures.obstacle {
+    if erasures.pending[0].keptDeletes != nil {
+      status.waitingFor =
+        "A subscription, destination, query or view has not settled a record that deletes one of "
+        + "the keys. That record stays readable until it has, or until --erase-reader-timeout "
+        + "has passed. Resume or delete the readers that are behind."
+    } else if let obstacle = erasures.obstacle {
       status.waitingFor = "Shard \(obstacle.shard): \(obstacle.reason)"
     } else if catalog.time.now < start {
       status.waitingFor = "The removal starts with the next batch of erasures (--erase-interval)."

@@ -16,6 +16,8 @@ final class ErasureDriver {
     var rounds = 0
     /// The tails at startup on a single server, until the erasures have been limited to them.
     var recoveredTails: [Offset]?
+    /// Whether this round has already asked the readers for which delete records are kept.
+    var hasAskedReaders = false
   }
 
   private static let streamsAtOnce = 8
@@ -98,18 +100,27 @@ final class ErasureDriver {
       }
       return engine.changeErasures(of: stream, on: executor, reply: stored) { $0.clamp(to: tails) }
     }
+    if !start.hasAskedReaders, erasures.removableThrough < erasures.generation,
+      engine.home(of: stream.shards[0]) == .here
+    {
+      return engine.releaseDeletes(of: stream, on: executor) {
+        executor.execute { driver.value.resume(start) }
+      }
+    }
     var next = start
+    next.hasAskedReaders = false
     if timeUntilBatch(of: start) == .zero { (next.target, next.rounds) = (erasures.generation, 0) }
     next.rounds += 1
     let task = next
     let finish: @Sendable () -> Void = { executor.execute { driver.value.pause(task) } }
+    let target = min(task.target, erasures.removableThrough)
     let shards = stream.shards.filter {
-      max(erasures.scrubbed[$0.index], erasures.completedThrough) < task.target
+      max(erasures.scrubbed[$0.index], erasures.completedThrough) < target
         && engine.home(of: $0) == .here
     }
     guard !shards.isEmpty else { return finish() }
     let scrubs = shards.map {
-      ShardScrub(engine: engine, shard: $0, erasures: erasures, target: task.target)
+      ShardScrub(engine: engine, shard: $0, erasures: erasures, target: target)
     }
     let store = executor.confine { (results: [ShardScrub.Progress]) in
       // Progress that cannot be stored is found again in the next round.
@@ -125,6 +136,15 @@ final class ErasureDriver {
     gatherInBatches(
       scrubs, of: Self.shardsAtOnce, on: { _ in executor }, each: { $0.start(reply: $1) },
       then: store)
+  }
+
+  /// Continues a round with the stream's new revision.
+  private func resume(_ task: StreamTask) {
+    var next = task
+    next.hasAskedReaders = true
+    running -= 1
+    ready.append(next)
+    startReady()
   }
 
   /// Returns the time until the first erasure after the current batch is due, or nil if there is none.

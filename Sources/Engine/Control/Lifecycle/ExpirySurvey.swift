@@ -11,9 +11,7 @@ struct ExpirySurvey: Sendable {
     _ stream: Stream, in engine: Engine, on executor: any Executor,
     reply: @escaping @Sendable (ExpirySurvey) -> Void
   ) {
-    let readers = ResourceKind.protectingStreams.flatMap { engine.catalog.users(of: stream, $0) }
-      .filter { $0.streamReferences.contains { $0.access == .read && $0.refers(to: stream) } }
-      .compactMap { $0 as? any JournaledReader }
+    let readers = engine.catalog.readers(of: stream)
     guard !readers.isEmpty else { return reply(ExpirySurvey(engine: engine, findings: [])) }
     let all = JoinAll<PendingWork>(readers.count) { found in
       executor.execute {

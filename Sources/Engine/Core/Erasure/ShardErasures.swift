@@ -21,6 +21,7 @@ final class ShardErasures: Sendable {
   }
 
   var completedThrough: UInt64 { erasures.completedThrough }
+  var erasedBelow: Offset { erasures.erasedBelow.dropFirst(index).first ?? .zero }
 
   var mask: ErasureMask? {
     builtMask.withLock { built in
@@ -60,4 +61,11 @@ package final class ErasureIndex: Sendable {
 extension Stream {
   /// The current `Shard.erasureGeneration`, even if this revision of the stream is outdated.
   package var erasureGeneration: UInt64 { shards[0].erasureGeneration }
+
+  /// Whether a reader that continues from `offsets` can miss a record, such as the delete of a row that it has.
+  /// - Parameter generation: The `erasureGeneration` before the reader took its rows, or 0 if that is unknown.
+  package func mayHaveErased(from offsets: [Offset], since generation: UInt64) -> Bool {
+    generation != erasureGeneration
+      && zip(shards, offsets).contains { $1 < $0.erasures?.erasedBelow ?? .zero }
+  }
 }

@@ -74,6 +74,8 @@ package struct StreamErasures: Sendable, Equatable {
   /// For each shard, the ID up to which its storage holds no erased record.
   package private(set) var scrubbed: [UInt64] = []
   package private(set) var obstacle: Obstacle?
+  /// For each shard, the greatest end of any erasure. It is empty in the entries of earlier releases.
+  package private(set) var erasedBelow: [Offset] = []
 
   package init() {}
 
@@ -124,6 +126,7 @@ package struct StreamErasures: Sendable, Equatable {
     }
     if pending.isEmpty { scrubbed = ends.map { _ in 0 } }
     pending = all
+    erasedBelow = erasedBelow.isEmpty ? ends : zip(erasedBelow, ends).map { max($0, $1) }
     if Invariants.isEnabled { checkInvariants() }
   }
 
@@ -203,6 +206,7 @@ package struct StreamErasures: Sendable, Equatable {
   package func only(shard index: Int) -> StreamErasures {
     var result = withoutKeptDeletes
     for number in pending.indices { result.pending[number].ends = [pending[number].ends[index]] }
+    result.erasedBelow = Array(erasedBelow.dropFirst(index).prefix(1))
     (result.scrubbed, result.obstacle) = (isFinished ? [] : [0], nil)
     return result
   }
@@ -256,6 +260,9 @@ extension StreamErasures {
         "shard": .integer(Int64(obstacle.shard)), "reason": .string(obstacle.reason),
       ]
     }
+    if !erasedBelow.isEmpty {
+      members["erased_below"] = .array(erasedBelow.map { .integer(Int64($0.rawValue)) })
+    }
     var details = JSONObject()
     for erasure in recent.map({ Pending(summary: $0, keys: [], ends: []) }) + pending {
       details[String(erasure.summary.id)] = erasure.details
@@ -288,6 +295,10 @@ extension StreamErasures {
         return nil
       }
       return Obstacle(shard: Int(shard), reason: reason)
+    }
+    if let ends = try reader.optional("erased_below", { $0.unsignedIntegers }) {
+      guard ends.count == shardCount else { throw reader.damage("erasures.erased_below") }
+      erasedBelow = ends.map { Offset($0) }
     }
     guard let details = try reader.optional("details", { $0.asObject }) else { return }
     func missedBy(_ id: UInt64) -> [String] {

@@ -1,4 +1,4 @@
-// Asks the owner of a subscription or another reader, on any node, which work the expiry of its stream would destroy.
+// Asks the owner of a subscription or another reader, on any node, which records of a stream it has not settled.
 import NIOCore
 import Synchronization
 import Wire
@@ -8,10 +8,13 @@ package struct PendingWork: Sendable {
   package var records: Int
   /// Whether a consumer holds a lease, or the server will process a record without any further request.
   package var isInProgress: Bool
+  /// For each shard, the offset before which every record is settled. Nil if it is unknown, or nothing was read.
+  package var position: [Offset]?
 
-  package init(records: Int, isInProgress: Bool) {
+  package init(records: Int, isInProgress: Bool, position: [Offset]? = nil) {
     self.records = records
     self.isInProgress = isInProgress
+    self.position = position
   }
 }
 
@@ -24,6 +27,15 @@ package protocol JournaledReader: StreamUser {
 extension Subscription: JournaledReader {}
 extension Connector: JournaledReader {}
 extension ContinuousQuery: JournaledReader {}
+
+extension Catalog {
+  /// The subscriptions, destinations, queries and views that read `stream`.
+  package func readers(of stream: Stream) -> [any JournaledReader] {
+    ResourceKind.protectingStreams.flatMap { users(of: stream, $0) }
+      .filter { $0.streamReferences.contains { $0.access == .read && $0.refers(to: stream) } }
+      .compactMap { $0 as? any JournaledReader }
+  }
+}
 
 extension Stream {
   /// Counts the retained records from the given offset of each shard on, or all of them.
@@ -85,7 +97,11 @@ package struct PendingWorkCall: Sendable {
   }
 
   private static func read(_ reader: inout PeerReader) throws(PeerDecodingError) -> PendingWork {
-    PendingWork(records: try reader.count(), isInProgress: try reader.count() == 1)
+    var work = PendingWork(records: try reader.count(), isInProgress: try reader.count() == 1)
+    // Earlier releases do not send the position.
+    guard reader.buffer.readableBytes > 0 else { return work }
+    work.position = try reader.list { reader throws(PeerDecodingError) in try reader.offset() }
+    return work
   }
 
   /// Returns false, without replying, unless `message` comes from `ask`.
@@ -104,6 +120,7 @@ package struct PendingWorkCall: Sendable {
         PeerResponse.done {
           $0.writePeer(work.records)
           $0.writePeer(work.isInProgress ? 1 : 0)
+          if let position = work.position { $0.writePeer(list: position) { $0.writePeer($1) } }
         }
       }
       executor.execute { reply(response ?? PeerResponse.elsewhere()) }

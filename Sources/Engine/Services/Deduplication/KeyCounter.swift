@@ -1,4 +1,4 @@
-// Counts the records that have one of several keys, for the dry run of an erasure.
+// Counts the records that have one of several keys, and finds their delete records, before an erasure.
 import EngineCore
 import Wire
 
@@ -6,17 +6,22 @@ package struct KeyCount: Sendable {
   package var records = 0
   /// False if the count stopped at a limit, and is therefore a lower bound.
   package var isComplete = true
+  /// By shard, the offset after the last record that deletes one of the keys, or that may do so if it was not read.
+  package var deleteEnds: [Int: Offset] = [:]
 }
 
 extension Engine {
   /// Replies on `executor` with the number of records that `erase` would hide. Reads at most 1 GiB or for 10 seconds.
+  /// - Parameter starts: The first offset to read in each shard, or nil to read all records.
   package func countRecords(
-    withKeys keys: [[UInt8]], in stream: Stream, on executor: any Executor,
-    reply: @escaping Catalog.Reply<KeyCount>
+    withKeys keys: [[UInt8]], in stream: Stream, from starts: [Offset]? = nil,
+    on executor: any Executor, reply: @escaping Catalog.Reply<KeyCount>
   ) {
     refresh(stream.shards, on: executor) { [self] error in
       if let error { return reply(.failure(.failed("\(error)", applied: .no))) }
-      executor.execute { KeyCounter(keys, stream, self, on: executor, reply: reply).advance() }
+      executor.execute {
+        KeyCounter(keys, stream, from: starts, self, on: executor, reply: reply).advance()
+      }
     }
   }
 }
@@ -34,7 +39,7 @@ private final class KeyCounter {
   private let executor: any Executor
   private let deadline: Duration
   private let reply: Catalog.Reply<KeyCount>
-  private var remaining: ArraySlice<(shard: Shard, end: Offset)>
+  private var remaining: ArraySlice<(shard: Shard, start: Offset, end: Offset)>
   private var position = Offset.zero
   /// The range of the current shard that must be read before the next search of the key filters.
   private var run = KeyRun(offsets: Offset.zero..<Offset.zero)
@@ -42,8 +47,8 @@ private final class KeyCounter {
   private var count = KeyCount()
 
   init(
-    _ keys: [[UInt8]], _ stream: Stream, _ engine: Engine, on executor: any Executor,
-    reply: @escaping Catalog.Reply<KeyCount>
+    _ keys: [[UInt8]], _ stream: Stream, from starts: [Offset]?, _ engine: Engine,
+    on executor: any Executor, reply: @escaping Catalog.Reply<KeyCount>
   ) {
     keysByHash = Dictionary(grouping: keys) { KeyDigest($0).hash }
     onlyKey = keys.count == 1 ? KeyDigest(keys[0]) : nil
@@ -55,20 +60,24 @@ private final class KeyCounter {
     let own = Set(keysByHash.keys.map { stream.shard(forKeyHash: $0).index })
     let first = stream.shards.filter { own.contains($0.index) }
     let shards = first + stream.shards.filter { !own.contains($0.index) }
-    remaining = ArraySlice(shards.map { (shard: $0, end: $0.tail) })
+    remaining = ArraySlice(
+      shards.map { (shard: $0, start: starts?[$0.index] ?? .zero, end: $0.tail) })
   }
 
   func advance() {
-    while let (shard, end) = remaining.first, max(position, shard.earliest) >= end {
+    while let (shard, start, end) = remaining.first, max(position, start, shard.earliest) >= end {
       remaining.removeFirst()
       (position, run.offsets) = (.zero, Offset.zero..<Offset.zero)
     }
-    guard let (shard, end) = remaining.first else { return reply(.success(count)) }
+    guard let (shard, start, end) = remaining.first else { return reply(.success(count)) }
     guard bytes < Self.bytesMax, engine.services.time.monotonic < deadline else {
       count.isComplete = false
+      for unread in remaining where unread.start < unread.end {
+        count.deleteEnds[unread.shard.index] = unread.end
+      }
       return reply(.success(count))
     }
-    position = max(position, shard.earliest)
+    position = max(position, start, shard.earliest)
     let counter = Confined(self, to: executor)
     if let onlyKey, position >= run.offsets.upperBound {
       return engine.seek(onlyKey, in: shard, from: position, on: executor) {
@@ -103,6 +112,9 @@ private final class KeyCounter {
         keysByHash[KeyHash.xxh64(key)]?.contains(Array(key)) == true
       {
         count.records += 1
+        if record.deletesKey, let shard = remaining.first?.shard {
+          count.deleteEnds[shard.index] = record.offset + 1
+        }
       }
       return true
     }

@@ -79,6 +79,7 @@ enum StatsHandlers {
     }
     var document = StreamDocument.value(stream)
     document["stats"] = stats.document
+    if stream.erasureGeneration > 0 { document["erasure_revision"] = "\(stream.erasureGeneration)" }
     request.show(document, of: .stream, stream.name, stream.version)
   }
 

@@ -173,7 +173,9 @@ final class StreamTail {
         pending.append(TailChunk(slot: slot, chunk: chunk))
         pendingBytes += chunk.byteCount
         let isHuge = chunk.end.distance(from: chunk.start) > LiveWriter.chunkRecordsMax
-        if isHuge || pendingBytes > hub.settings.pendingBytesMax { dropPending() }
+        // Readers of rows notice an erased record only in the log.
+        let isErased = erasureGeneration > 0 && chunk.hasPlaceholders
+        if isHuge || isErased || pendingBytes > hub.settings.pendingBytesMax { dropPending() }
       }
       wakePollers()
       schedule()

@@ -15,8 +15,11 @@ struct TailRequest {
   var mark: String?
   /// The SQL filter, which applies in addition to `filter`. Readers with the same one share a tail.
   var liveFilter: LiveFilter?
-  /// If set, records that were trimmed before they were read close the reader, and this takes over the response.
+  /// If set, records that were trimmed or erased before they were read close the reader, and this takes over the
+  /// response.
   var onGap: (() -> Void)?
+  /// The generation of the erasures that are no gap, because the client's rows are newer.
+  var knownErasures: UInt64 = 0
 }
 
 /// A reader moves through these phases:
@@ -60,8 +63,11 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
     var erasureGeneration: UInt64 = 0
     /// Whether the offsets have advanced since the client last received a cursor.
     var hasUnreportedProgress = false
+    /// The offsets up to which a reader with `onGap` has missed no erased record. The scan can skip ahead of them.
+    var checkedOffsets: [Offset]
 
     init(_ history: HistoryReader, _ filter: RecordFilter?) {
+      checkedOffsets = history.scan.offsets
       self.history = history
       self.filter = filter
     }
@@ -128,6 +134,7 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
 
   func pump() {
     checkInvariants()
+    if let state, endIfErased(state) { return }
     state?.history.pump()
   }
 
@@ -144,8 +151,9 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
   var earlyEnd: EarlyEndPolicy { .stopAtTail }
 
   func skipped(scannedBytes: Int, hasMoved: Bool) {
-    guard let state else { return }
+    guard let state, !endIfErased(state) else { return }
     if hasMoved {
+      state.checkedOffsets = state.history.scan.offsets
       state.hasUnreportedProgress = true
       state.stopFinishedShards()
     }
@@ -341,6 +349,7 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
   // MARK: Writing
 
   private func write(_ chunks: [TailChunk], _ state: ReadState, recordsMax: Int = .max) {
+    if endIfErased(state) { return }
     var writer = LiveWriter(request.format, scope, at: state.history.scan.offsets)
     (writer.boundary, writer.recordsMax) = (boundary, recordsMax)
     let bytes = chunks.reduce(0) { $0 + $1.chunk.byteCount }
@@ -363,6 +372,7 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
     boundary = writer.boundary
     state.filter?.remaining = filter.remaining
     for slot in writer.offsets.indices { state.history.scan.move(slot, to: writer.offsets[slot]) }
+    if request.onGap != nil { state.checkedOffsets = writer.offsets }
     if let chunk {
       hub.metrics.countServed(records: writer.records, bytes: chunk.bytes.readableBytes)
       send(chunk, state)
@@ -377,6 +387,16 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
     lastWriteTick = hub.heartbeat.tick
     state.hasUnreportedProgress = false
     exchange.write(chunk)
+  }
+
+  /// Hands the response to `onGap` and returns true if the reader may have missed an erased record.
+  private func endIfErased(_ state: ReadState) -> Bool {
+    guard let onGap = request.onGap, self.state === state else { return false }
+    guard request.stream.mayHaveErased(from: state.checkedOffsets, since: request.knownErasures)
+    else { return false }
+    close()
+    onGap()
+    return true
   }
 
   /// Ends the response and returns true if the reader has reached its `limit` or `until`.

@@ -61,6 +61,8 @@ final class LiveRows: SteppedProducer {
   private var reportedWarnings: [String] = []
   /// The statement that the client's rows began with.
   private var statementNumber: Int64
+  /// The stream's erasure generation when the current snapshot began, or 0 if the client has resumed.
+  private var knownErasures: UInt64 = 0
   private weak var follower: (any ResponseProducer)?
 
   init(
@@ -97,7 +99,8 @@ final class LiveRows: SteppedProducer {
     }
     refresh { [self] in
       guard let offsets = reader.offsets(of: cursor),
-        zip(changes, offsets).allSatisfy({ $0.earliest <= $1 && $1 <= $0.tail })
+        zip(changes, offsets).allSatisfy({ $0.earliest <= $1 && $1 <= $0.tail }),
+        !reader.stream.mayHaveErased(from: offsets, since: 0)
       else { return beginSnapshot(fresh: fresh) }
       open(id: self.cursor(at: offsets).encoded())
       follow(from: offsets)
@@ -121,6 +124,7 @@ final class LiveRows: SteppedProducer {
 
   private func beginSnapshot(fresh: Bool) {
     ranges = []
+    knownErasures = reader.stream.erasureGeneration
     if filter != nil {
       copy = RowCopy(in: request.loop.gateway.attachments.value { RowCopyBudget() })
     }
@@ -204,6 +208,7 @@ final class LiveRows: SteppedProducer {
     guard !isClosed else { return }
     switch outcome {
     case .frames(let chunk):
+      if reader.stream.mayHaveErased(from: offsets, since: knownErasures) { return restart() }
       var missed: [OutputRecord] = []
       chunk.forEachRecord(from: offsets[shard]) { record in
         guard record.offset < ends[shard] else { return false }
@@ -271,7 +276,8 @@ final class LiveRows: SteppedProducer {
     close()
     if let filter, let copy {
       let follower = RowFollower(
-        request, reader, filter, copy: copy, keys: keys, format: format, from: offsets
+        request, reader, filter, copy: copy, keys: keys, format: format, from: offsets,
+        knownErasures: knownErasures
       ) { [self] in followerEnded($0) }
       self.follower = follower
       return follower.start()
@@ -280,7 +286,7 @@ final class LiveRows: SteppedProducer {
     if reader.view.kind == .table { records = (records ?? .everything).showingRows }
     let tail = TailRequest(
       stream: reader.stream, shardIndex: nil, format: format, filter: records,
-      mark: cursor(at: offsets).mark, onGap: { [self] in resume() })
+      mark: cursor(at: offsets).mark, onGap: { [self] in resume() }, knownErasures: knownErasures)
     let follower = TailReader(tail, from: offsets, exchange, on: hub)
     self.follower = follower
     follower.start()

@@ -1,4 +1,4 @@
-// Determines the work that a destination still has to do on a stream that is about to expire.
+// Determines the work that a destination still has to do on its stream.
 import Wire
 
 extension Connectors {
@@ -19,6 +19,8 @@ extension ConnectorView {
     let isFinished = state == "completed" && !isScheduled
     let records = isFinished ? 0 : lag ?? stream.countRecords(from: sinkPosition?.stream?.offsets)
     let isStopped = (state == "paused" || state == "failed") && !isScheduled
-    return PendingWork(records: records, isInProgress: records > 0 && !isStopped)
+    return PendingWork(
+      records: records, isInProgress: records > 0 && !isStopped,
+      position: sinkPosition?.stream?.offsets)
   }
 }

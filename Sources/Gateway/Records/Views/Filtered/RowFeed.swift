@@ -193,6 +193,8 @@ final class RowFeed {
       recent[slot].append(chunk)
       recentBytes[slot] += chunk.byteCount
       ends[slot] = chunk.end
+      // Readers notice an erased record only in the log.
+      if erasureGeneration > 0, chunk.hasPlaceholders { dropRecent() }
       schedule()
     }
   }

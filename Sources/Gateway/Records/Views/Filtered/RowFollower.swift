@@ -43,6 +43,8 @@ final class RowFollower: LiveReader {
   private var unsettled: [ByteBuffer: Int] = [:]
   /// The stream's value when `unsettled` was last empty.
   private var erasureGeneration: UInt64 = 0
+  /// The stream's value before the client's rows were read.
+  private let knownErasures: UInt64
   /// Whether a read of the log or an evaluation is running.
   private var isBusy = false
   private var isClosed = false
@@ -53,7 +55,7 @@ final class RowFollower: LiveReader {
   ///   - onEnd: Takes over the response, after the reader has closed itself.
   init(
     _ request: Request, _ reader: ViewReader, _ filter: RowFilter, copy: RowCopy,
-    keys: [ByteBuffer]?, format: LiveFormat, from offsets: [Offset],
+    keys: [ByteBuffer]?, format: LiveFormat, from offsets: [Offset], knownErasures: UInt64,
     onEnd: @escaping (End) -> Void
   ) {
     let feeds = request.loop.service(RowFeeds.self)
@@ -69,6 +71,7 @@ final class RowFollower: LiveReader {
     self.keys = keys
     self.format = format
     self.offsets = offsets
+    self.knownErasures = knownErasures
     self.onEnd = onEnd
   }
 
@@ -141,6 +144,7 @@ final class RowFollower: LiveReader {
     guard generation == stream.erasureGeneration else { return pump() }
     switch outcome {
     case .frames(let chunk):
+      if stream.mayHaveErased(from: offsets, since: knownErasures) { return finish(.gap) }
       chunk.forEachRecord(from: offsets[slot]) { record in
         if let change = RowChange(record, slot: slot, isTable: feed.isTable) { offer(change) }
         return true

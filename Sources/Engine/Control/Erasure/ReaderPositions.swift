@@ -1,0 +1,85 @@
+// Finds the delete records that an erasure must keep, because a reader that mirrors the stream has not received them.
+import Wire
+
+/// The positions of a stream's subscriptions, destinations, queries and views.
+struct ReaderPositions: Sendable {
+  private let stream: Stream
+  /// A reader whose owner does not respond counts as being at the start.
+  private let readers: [(reader: any JournaledReader, offsets: [Offset])]
+
+  /// Replies immediately or on `executor`.
+  static func collect(
+    of stream: Stream, in engine: Engine, on executor: any Executor,
+    reply: @escaping @Sendable (ReaderPositions) -> Void
+  ) {
+    let readers = engine.catalog.readers(of: stream)
+    guard !readers.isEmpty else { return reply(ReaderPositions(stream: stream, readers: [])) }
+    let all = JoinAll<[Offset]>(readers.count) { offsets in
+      executor.execute {
+        reply(ReaderPositions(stream: stream, readers: zip(readers, offsets).map { ($0, $1) }))
+      }
+    }
+    for (index, reader) in readers.enumerated() {
+      PendingWorkCall(engine).ask(about: reader, of: stream, on: executor) { work in
+        let offsets = stream.shards.map { work?.position?.dropFirst($0.index).first ?? .zero }
+        all.finish(index, offsets)
+      }
+    }
+  }
+
+  /// Returns the readers that have not settled every retained record before `ends`.
+  func readers(before ends: [Offset]) -> [any JournaledReader] {
+    readers.filter { _, offsets in
+      stream.shards.contains { max(offsets[$0.index], $0.earliest) < ends[$0.index] }
+    }.map(\.reader)
+  }
+
+  /// Replies with a value for `StreamErasures.Pending.keptDeletes`. Records that cannot be read may be deletes.
+  func findUndeliveredDeletes(
+    of keys: [[UInt8]], before ends: [Offset], in engine: Engine, on executor: any Executor,
+    reply: @escaping @Sendable ([Offset]?) -> Void
+  ) {
+    guard !readers(before: ends).isEmpty else { return reply(nil) }
+    let starts = ends.indices.map { shard in readers.map { $0.offsets[shard] }.min() ?? .zero }
+    engine.countRecords(withKeys: keys, in: stream, from: starts, on: executor) { result in
+      guard case .success(let count) = result else { return reply(ends) }
+      let found = ends.indices.map { min(ends[$0], count.deleteEnds[$0] ?? .zero) }
+      reply(readers(before: found).isEmpty ? nil : found)
+    }
+  }
+}
+
+extension Engine {
+  private static let namedReadersMax = 10
+
+  /// Hides the kept delete records that every reader has received, or for which the erasure has waited long enough.
+  /// Calls `then` on any thread, also after a failure.
+  func releaseDeletes(
+    of stream: Stream, on executor: any Executor, then: @escaping @Sendable () -> Void
+  ) {
+    ReaderPositions.collect(of: stream, in: self, on: executor) { [self] positions in
+      let now = catalog.time.now
+      let released = (stream.erasures?.pending ?? []).compactMap { erasure -> (UInt64, [String])? in
+        guard let ends = erasure.keptDeletes else { return nil }
+        let (behind, requestedAt) = (positions.readers(before: ends), erasure.summary.requestedAt)
+        let hasTimedOut =
+          now - requestedAt >= settings.eraseReaderTimeout || requestedAt.isFarAhead(of: now)
+        guard behind.isEmpty || hasTimedOut else { return nil }
+        let names = behind.map { "\($0.resourceKind.rawValue) \($0.name)" }
+        return (erasure.summary.id, Array(names.prefix(Self.namedReadersMax)))
+      }
+      guard !released.isEmpty else { return then() }
+      let stored: CatalogReply<Stream> = { [self] result in
+        for (id, names) in released where result.failure == nil && !names.isEmpty {
+          services.notice(
+            "erasure \(id) of stream \(stream.name) hid a delete record that these readers had "
+              + "not received within --erase-reader-timeout: \(names.joined(separator: ", "))")
+        }
+        then()
+      }
+      changeErasures(of: stream, on: executor, reply: stored) { erasures in
+        for (id, names) in released { erasures.releaseDeletes(of: id, missedBy: names) }
+      }
+    }
+  }
+}
