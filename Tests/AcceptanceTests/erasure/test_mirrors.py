@@ -56,6 +56,8 @@ def test_every_mirror_equals_the_table_after_deletes_and_erasures(fresh):
         replicas = [
             stack.enter_context(contextlib.closing(Replica(server, f"/v1/views/people/rows?live=sse{query}")))
             for query in ("", "&where=n%3E%3D0")]
+        for replica in replicas:
+            replica.follow_until(model)
         for step in range(40):
             key, choice = f"key{rng.randrange(5)}", rng.random()
             if choice < 0.5:
@@ -80,7 +82,7 @@ def test_every_mirror_equals_the_table_after_deletes_and_erasures(fresh):
         for replica in replicas:
             replica.follow_until(model)
     server.request("POST", "/v1/views/copy:resume")
-    mirror.follow_until(lambda: server.get(f"{mirror.path}/status").json["backlog"] == "0")
+    mirror.follow_until(lambda: server.get(mirror.path).json["status"]["backlog"]["records"] == "0")
     assert mirror.rows == model
     assert {row["_key"]: {"n": row["n"]} for row in rows(server, "copy").values()} == model
     for erasure in erasures[-1:]:

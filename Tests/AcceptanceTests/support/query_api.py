@@ -83,6 +83,7 @@ class Replica:
         last_id = self.events.last_id
         self.events.close()
         self.events = EventReader(server, self.path, {**self.headers, "Last-Event-ID": last_id})
+        self.events.last_id = last_id
         assert self.events.status == 200, self.events.response.read()
 
     def step(self) -> tuple[str, Any]:
