@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import json
 import random
+import re
 import threading
 from dataclasses import dataclass
 
@@ -47,6 +48,8 @@ class Proxy:
         self.upstream = upstream
         self.trouble = Trouble()
         self.requests = 0
+        self.unconfirmed_acks = 0
+        """The acknowledgements that were sent to the server, and whose successful response was not passed on."""
         self.port = 0
         self._random = random.Random(seed)
         self._loop = asyncio.new_event_loop()
@@ -122,6 +125,8 @@ class Proxy:
                 await above[0].drain()
                 return
             above[0].write(request)
+            acks = sum(ids.count(b'"') // 2 for ids in re.findall(rb'"ack"\s*:\s*\[([^]]*)]', body))
+            self.unconfirmed_acks += acks
             # A client cancels a pull by closing its side, but still needs a response that was already sent.
             gone = asyncio.ensure_future(reader.read(1))
             answered = asyncio.ensure_future(server.readuntil(b"\r\n\r\n"))
@@ -145,6 +150,8 @@ class Proxy:
             await self._answer(server, writer, start, cuts)
             if cuts:
                 return
+            if start.startswith(b"HTTP/1.1 2"):
+                self.unconfirmed_acks -= acks
 
     async def _answer(
         self, server: asyncio.StreamReader, writer: asyncio.StreamWriter, head: bytes, cuts: bool

@@ -361,9 +361,9 @@ class Stage:
         # An answer that got lost may have said ok: all is settled, so what was begun is done.
         self.want(begun == wanted, "never passed to a handler", wanted - begun)
         # One lost response can cover most of the records, because clients send their acknowledgements in batches.
-        loses_responses = any("trouble" in one or "server" in one for one in self.scenario["steps"])
-        confirmed_min = 1 if loses_responses else 0.5 * len(wanted)
-        self.want(len(handled) >= confirmed_min, "too few acks were confirmed", len(handled))
+        lost = sum(proxy.unconfirmed_acks for proxy in self.proxies)
+        self.want(
+            len(handled) >= max(1, 0.5 * (len(wanted) - lost)), "too few acks were confirmed", (len(handled), lost))
         keys = max(one["keys"] for one in self.scenario["steps"] if "keys" in one)
         last: dict[int, int] = {}
         seen: set[int] = set()
