@@ -113,6 +113,7 @@ final class Server: Sendable {
     gateway.attach(http)
     webhooks.start(on: lanes[0])
     connectors.start()
+    gateway.startCleaningJournals()
     gateway.setStarting(false)
     try await cluster?.join(engine, queries, port: http.port, superseded: superseded)
   }

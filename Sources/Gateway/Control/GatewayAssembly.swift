@@ -59,7 +59,9 @@ extension Gateway {
     control.backups.withLock { $0 = service }
   }
   var attachedBackups: BackupService? { control.backups.withLock { $0 } }
-  var serviceMetrics: [MetricSample] { otherMetrics() + (attachedBackups?.metrics ?? []) }
+  var serviceMetrics: [MetricSample] {
+    otherMetrics() + (attachedBackups?.metrics ?? []) + CascadeStatus.samples(engine)
+  }
 
   /// Attaches the cluster membership. Call this before serving requests. The default is a single node.
   public func attach(_ cluster: any ClusterSource) {

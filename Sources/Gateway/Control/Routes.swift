@@ -36,10 +36,10 @@ enum Routes {
       "POST", "/v1/streams/{stream}:erase", "eraseKey", async: ErasureHandlers.erase,
       [.hasDryRun, .refreshesCatalog], on: .stream, needs: .eraseStreams),
     Route(
-      "GET", "/v1/streams/{stream}/erasures", "listErasures", ErasureHandlers.list,
+      "GET", "/v1/streams/{stream}/erasures", "listErasures", async: ErasureHandlers.list,
       .refreshesCatalog, on: .stream, needs: .inspectErasures),
     Route(
-      "GET", "/v1/streams/{stream}/erasures/{erasure}", "getErasure", ErasureHandlers.get,
+      "GET", "/v1/streams/{stream}/erasures/{erasure}", "getErasure", async: ErasureHandlers.get,
       .refreshesCatalog, on: .stream, needs: .inspectErasures),
     Route(
       "GET", "/v1/streams/{stream}/table", "getTable", async: TableHandler.get, .refreshesCatalog,

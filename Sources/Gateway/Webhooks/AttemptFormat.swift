@@ -9,7 +9,7 @@ package struct AttemptFormat: FormatReader {
   package let bytes: UnsafeRawBufferPointer
   package var position = 0
 
-  static func write(_ attempt: WebhookAttempt, into buffer: inout ByteBuffer) {
+  package static func write(_ attempt: WebhookAttempt, into buffer: inout ByteBuffer) {
     func number(_ value: some BinaryInteger) {
       Varint.write(UInt64(clamping: value), into: &buffer)
     }

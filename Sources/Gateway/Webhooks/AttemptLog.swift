@@ -36,6 +36,11 @@ package struct WebhookAttempt: Sendable {
   /// Nil if no retry is scheduled.
   package var nextAttemptAt: Timestamp?
 
+  /// Replaces a response body that may quote an erased record. The API lists only attempts with a body as erased.
+  package mutating func eraseAnswer() {
+    if answer != nil { (answer, isCut) = (ByteBuffer(staticString: "(erased)"), false) }
+  }
+
   /// The approximate memory use.
   var byteCount: Int {
     320 + (answer?.readableBytes ?? 0) + (error?.utf8.count ?? 0) + 48 * records.count

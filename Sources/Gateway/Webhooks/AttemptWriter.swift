@@ -52,6 +52,18 @@ final class AttemptWriter {
     }
   }
 
+  /// Removes the response bodies from the attempts that are waiting.
+  func eraseAnswers() {
+    for index in batches.indices {
+      let attempts = (try? AttemptFormat.read(Array(batches[index].bytes.readableBytesView))) ?? []
+      batches[index].bytes = ByteBuffer()
+      for var attempt in attempts {
+        attempt.eraseAnswer()
+        AttemptFormat.write(attempt, into: &batches[index].bytes)
+      }
+    }
+  }
+
   /// Writes all waiting attempts now, and calls `then` when they are durable or a write has failed.
   func flush(then: @escaping () -> Void) {
     whenFlushed = then

@@ -43,6 +43,8 @@ package final class WebhookRunner {
   }
   /// Nil until the stored state has been loaded, and while the subscription is not a webhook.
   private var events: WebhookEventReporter?
+  /// The responses to requests that started by this time are not stored, because they can quote erased records.
+  private var erasedAt: Timestamp?
   private var isEnded = false
   /// The callers that wait for the first load to succeed or fail. Nil afterwards.
   private var loadWaiters: [() -> Void]? = []
@@ -272,8 +274,18 @@ package final class WebhookRunner {
     attempt.epoch = services.engine.epoch.rawValue
     attempt = log.add(attempt)
     if attempt.status == .failed { lastFailure = attempt }
-    if events == nil { services.totals.countUnstoredAttempts(1) } else { history.add(attempt) }
+    var stored = attempt
+    if let erasedAt, attempt.startedAt <= erasedAt, erasedAt <= services.clock.now {
+      stored.eraseAnswer()
+    }
+    if events == nil { services.totals.countUnstoredAttempts(1) } else { history.add(stored) }
     return attempt
+  }
+
+  /// Keeps the responses to all requests so far out of the journal, unless they are already being written.
+  package func discardUnstoredResponses() {
+    erasedAt = services.clock.now
+    history.eraseAnswers()
   }
 
   // MARK: Attaching to the owner

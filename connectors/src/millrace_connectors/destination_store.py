@@ -161,6 +161,8 @@ class SQLStore(Store):
 
     def _report_rejected(self, record: Record, message: str) -> None:
         details = {"id": record["id"], "message": self._output.redact(message), "data": record["data"]}
+        if "key" in record:
+            details["key"] = record["key"]
         trace = {"type": "REJECTED", "emitted_at": Number(time.time_ns() // 1_000_000), "rejected": details}
         self._output.echo(json_text({"type": "TRACE", "trace": trace}).encode())  # json_text keeps every digit
 

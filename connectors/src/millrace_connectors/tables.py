@@ -29,6 +29,8 @@ BACKLOG_MS = 60_000  # while a run reads older records, its shards can be far ap
 KEY_GAPS = {
     "ambiguous": ("lacks rows of its input, because 'primary_key' is not unique in it", "lasting"),
     "outdated": ("can have outdated rows, because 'primary_key' differs from the key of the change stream", "surplus"),
+    "erased": ("can have rows of an erased key, because 'primary_key' differs from the record key. Delete those rows"
+               " yourself", "lasting"),
     "versions": ("keeps several versions of a row, because 'primary_key' adds a field that changes to the key of the"
                  " change stream. To keep only the current rows, remove that field from 'primary_key'", "lasting")}
 
@@ -406,6 +408,8 @@ class Table:
                                     f" fields are {json_text(list(data))[:SHOWN_KEY_LENGTH_MAX]}")
             elif encoding and "key" in record and (keys := encoding.decode(record["key"])):
                 found += [{**record, "data": {**fields, DELETED_AT: True}} for fields in keys]
+            elif "erasure" in record:
+                self.save_key_gap("erased")
             else:
                 self.reject(record, f"it deletes the record key '{data['key'][:SHOWN_KEY_LENGTH_MAX]}', but the"
                                     " stream's record keys are not known to match 'primary_key'. Use the record key"

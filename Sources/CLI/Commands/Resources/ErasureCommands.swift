@@ -7,10 +7,11 @@ struct StreamsErase: ClientCommand {
     commandName: "erase", abstract: "Permanently erase the records of a key.",
     discussion: """
         millrace streams erase orders --key user-7 --dry-run
-        millrace streams erase orders --key user-7 --wait
+        millrace streams erase orders --key user-7 --cascade --wait
 
       The records become unreadable at once, and their bytes are removed later. The output lists \
-      the places that may still hold copies. Requires the scope `streams:erase`.
+      the places that may still hold copies. Requires the scope `streams:erase`, and with --cascade \
+      a scope for each resource that it changes.
 
       \(ExitCodes.help)
       """)
@@ -25,6 +26,8 @@ struct StreamsErase: ClientCommand {
       your shell history.
       """, valueName: "FILE"))
   var keyFile: [String] = []
+  @Flag(help: "Also erase the key from the tables, views, queries and streams that it has reached.")
+  var cascade = false
   @Flag(help: "Count the records and list possible copies, but erase nothing.") var dryRun = false
   @Flag(help: "Wait until the bytes are removed, which can take hours or days.") var wait = false
   @OptionGroup var confirmation: ConfirmationOptions
@@ -33,7 +36,9 @@ struct StreamsErase: ClientCommand {
   func execute() throws(CommandError) {
     let keys = try readKeys()
     let client = try response.client()
-    let subject = "\(Readable.count(keys.count, "key")) from stream \"\(name)\""
+    let subject =
+      "\(Readable.count(keys.count, "key")) from stream \"\(name)\""
+      + (cascade ? " and its pipeline" : "")
     if dryRun {
       Messages.ignored(["--wait": wait], because: "a dry run erases nothing")
       let preview = try send(keys, isDryRun: true, client)
@@ -41,6 +46,7 @@ struct StreamsErase: ClientCommand {
     }
     if confirmation.isInteractive {
       let preview = try send(keys, isDryRun: true, client)
+      if !response.json { writePlan(of: preview) }
       try confirmation.confirm("Permanently erase \(records(in: preview)) with \(subject)?")
     }
     let result = try send(keys, isDryRun: false, client)
@@ -92,9 +98,12 @@ struct StreamsErase: ClientCommand {
   private func send(_ keys: [String], isDryRun: Bool, _ client: Client) throws(CommandError)
     -> JSONValue
   {
+    var body: JSONObject = ["keys": .array(keys.map(JSONValue.string))]
+    // An earlier server rejects the field.
+    if cascade { body["cascade"] = true }
     var request = ClientRequest(
-      "POST", ClientRequest.path("streams", name + ":erase"),
-      json: ["keys": .array(keys.map(JSONValue.string))], isIdempotent: true)
+      "POST", ClientRequest.path("streams", name + ":erase"), json: .object(body),
+      isIdempotent: true)
     if isDryRun { request.query = [("dry_run", "true")] }
     return try client.json(request)
   }
@@ -106,11 +115,22 @@ struct StreamsErase: ClientCommand {
 
   private func write(_ result: JSONValue, _ outcome: String) {
     if response.json { return response.write(result) }
-    Terminal.output.write("\(Terminal.output.escaped(outcome))\n\nCopies may remain here:\n")
+    Terminal.output.write("\(Terminal.output.escaped(outcome))\n")
+    writePlan(of: result)
+    write(result["copies"], under: "Copies may remain here", showing: "next_step")
+  }
+
+  private func writePlan(of result: JSONValue) {
+    write(result["plan"], under: "The cascade covers", showing: "action")
+  }
+
+  private func write(_ places: JSONValue?, under title: String, showing field: String) {
+    guard let places = places?.asArray else { return }
+    Terminal.output.write("\n\(title):\n")
     Terminal.output.write(
-      fields: (result["copies"]?.asArray ?? []).map { copy in
-        let place = [copy["type"], copy["name"]].compactMap { $0?.asString }
-        return ("  " + place.joined(separator: " "), copy["next_step"]?.displayText ?? "")
+      fields: places.map { item in
+        let place = [item["type"], item["name"]].compactMap { $0?.asString }
+        return ("  " + place.joined(separator: " "), item[field]?.displayText ?? "")
       })
   }
 }
@@ -128,9 +148,9 @@ struct StreamsErasures: ClientCommand {
     let path = ClientRequest.path("streams", name, "erasures")
     if wait {
       let client = try response.client()
-      // Erasures complete in order, and the newest is listed first.
-      if let newest = try client.list(path).first {
-        _ = try client.waitForRemoval(newest, in: name)
+      // A cascade can finish after a later erasure.
+      for erasure in try client.list(path) where erasure["state"] != "done" {
+        _ = try client.waitForRemoval(erasure, in: name)
       }
     }
     try response.list(
@@ -153,12 +173,13 @@ extension Client {
     -> JSONValue
   {
     let path = ClientRequest.path("streams", stream, "erasures", erasure["id"]?.displayText ?? "")
-    var (erasure, reported, pause) = (erasure, "", Duration.milliseconds(200))
+    var (erasure, reported, pause) = (erasure, [String](), Duration.milliseconds(200))
     while erasure["state"] != "done" {
-      if waitingFor(erasure) != reported {
-        reported = waitingFor(erasure)
-        Messages.notice("the records are unreadable, but still stored. \(reported)")
+      let reasons = (erasure["waiting_for"]?.asArray ?? []).map(\.displayText)
+      for reason in reasons where !reported.contains(reason) {
+        Messages.notice("the records are unreadable, but still stored. \(reason)")
       }
+      reported = reasons
       try wait(pause)
       pause = min(pause * 3 / 2, .seconds(5))
       erasure = try json(ClientRequest("GET", path))

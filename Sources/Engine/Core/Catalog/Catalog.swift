@@ -59,6 +59,7 @@ package final class Catalog: Sendable {
   package let ledger = CatalogLedger()
   let streamWatchers = StreamWatchers()
   package let erasures = ErasureIndex()
+  package let cleanups = JournalCleanupIndex()
   package let shardIDs: ShardIDs
   package let features: FeatureGate
   package let expiries: ExpirySchedule
@@ -116,8 +117,9 @@ package final class Catalog: Sendable {
           revision: revision, journal: before?.journal ?? maker.shards([document.journal])[0],
           local: before?.local)
       },
-      changed: { before, now in
+      changed: { [cleanups] before, now in
         ledger.replace(before, with: now)
+        cleanups.replace(before, with: now)
         let (old, new) = (before.map { [$0.journal] }, now.map { [$0.journal] })
         index?.replace(old, with: new, of: nil, subscription: now?.name)
         subscriptionChanged(before, now)
@@ -125,8 +127,9 @@ package final class Catalog: Sendable {
     connectors = Directory(
       contents.connectors, meta: meta, gate: features, isShared: index != nil,
       make: { $0.connector(revision: $1, before: $2, maker: maker) },
-      changed: { before, now in
+      changed: { [cleanups] before, now in
         ledger.replace(before, with: now)
+        cleanups.replace(before, with: now)
         index?.replace(before?.shards, with: now?.shards, of: nil)
         connectorChanged(before, now)
       }, prepare: knowStreams)
@@ -171,10 +174,12 @@ package final class Catalog: Sendable {
     }
     for subscription in subscriptions.entries(prefix: "", after: nil, limit: .max) {
       ledger.replace(nil, with: subscription)
+      cleanups.replace(nil, with: subscription)
       index?.replace(nil, with: [subscription.journal], of: nil, subscription: subscription.name)
     }
     for connector in connectors.entries(prefix: "", after: nil, limit: .max) {
       ledger.replace(nil, with: connector)
+      cleanups.replace(nil, with: connector)
       index?.replace(nil, with: connector.shards, of: nil)
     }
     for inbox in inboxes.entries(prefix: "", after: nil, limit: .max) {

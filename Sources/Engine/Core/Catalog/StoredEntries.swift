@@ -28,6 +28,7 @@ package struct StoredStream: DirectoryDocument {
 
   package var features: Set<Feature> {
     var features = (view?.features ?? []).union(spec.lifecycle.features)
+    if erasures?.openCascades.ids.isEmpty == false { features.insert(.stateErasure) }
     if spec.tier != nil { features.insert(.tiering) }
     if erasures != nil { features.insert(.erasure) }
     if table != nil { features.insert(.tables) }
@@ -206,6 +207,7 @@ package struct StoredSubscription: DirectoryDocument {
   package var features: Set<Feature> {
     var features: Set<Feature> = []
     if spec.isDeletedWithStream { features.insert(.automaticCleanup) }
+    if !spec.cleanup.isEmpty { features.insert(.stateErasure) }
     if spec.delay != nil { features.insert(.delay) }
     if spec.rowsOf != nil { features.insert(.tables) }
     if spec.stream == ResourceName.webhookEventsStream { features.insert(.webhookEvents) }
@@ -244,6 +246,7 @@ package struct StoredSubscription: DirectoryDocument {
       "state": Self.encoded(spec.state),
     ]
     spec.filter?.write(into: &document)
+    spec.cleanup.write(into: &document)
     document.storeCreator(spec.createdBy)
     if spec.isDeletedWithStream { document["delete_with_stream"] = true }
     if spec.hasTimeInIDs { document["time_in_ids"] = true }
@@ -324,6 +327,7 @@ extension StoredSubscription {
     spec.backoff = try reader.durations("backoff_ms")
     spec.deadLetter = try reader.optional("dead_letter", \.asString)
     spec.createdBy = try reader.creator()
+    spec.cleanup = try JournalCleanup(in: reader)
     spec.isDeletedWithStream = reader["delete_with_stream"] == true
     spec.hasTimeInIDs = reader["time_in_ids"] == true
     spec.rowsOf = try reader.optional("rows_of", \.asString)
@@ -413,6 +417,7 @@ package struct StoredConnector: DirectoryDocument {
     {
       features.insert(.connectorTables)
     }
+    if !spec.cleanup.isEmpty { features.insert(.stateErasure) }
     return features
   }
 
@@ -446,6 +451,7 @@ package struct StoredConnector: DirectoryDocument {
       "settings": spec.settings,
     ]
     document.storeCreator(spec.createdBy)
+    spec.cleanup.write(into: &document)
     if !features.isEmpty {
       // No stream has the incarnation 0, so an earlier release cannot run the connector.
       let deleted = spec.streams.map {
@@ -480,6 +486,7 @@ package struct StoredConnector: DirectoryDocument {
     }
     guard let settings = reader["settings"] else { throw reader.damage("settings") }
     spec = ConnectorSpec(streams: streams, settings: settings)
+    spec.cleanup = try JournalCleanup(in: reader)
     spec.createdBy = try reader.creator()
   }
 }

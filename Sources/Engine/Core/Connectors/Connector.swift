@@ -18,6 +18,7 @@ public struct ConnectorSpec: Sendable, Equatable {
   public var settings: JSONValue
   /// The name of the token that created the connector. Nil if authentication was off, or before version 0.3.
   package var createdBy: String?
+  package var cleanup = JournalCleanup()
   public init(streams: [Use], settings: JSONValue) {
     self.streams = streams
     self.settings = settings

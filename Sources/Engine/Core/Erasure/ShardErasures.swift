@@ -37,6 +37,7 @@ final class ShardErasures: Sendable {
 /// The streams that have unfinished erasures. Thread-safe.
 package final class ErasureIndex: Sendable {
   private let streams = Mutex<[String: Stream]>([:])
+  private let cascading = Mutex<[String: Stream]>([:])
   /// Called on any thread after a stream has gained an erasure.
   package let added = WatcherBox<@Sendable (Stream) -> Void>()
   /// The number of keys that clients have erased through this node.
@@ -47,10 +48,14 @@ package final class ErasureIndex: Sendable {
     streams.withLock { Array($0.values) }.ordered { $0.name < $1.name }
   }
 
+  package var withOpenCascades: [Stream] { cascading.withLock { Array($0.values) } }
+
   func replace(_ before: Stream?, with now: Stream?) {
     guard let stream = now ?? before, stream.erasures != nil else { return }
     let unfinished = now?.erasures?.isFinished == false ? now : nil
     streams.withLock { $0[stream.name] = unfinished }
+    let isCascading = now?.erasures?.openCascades.ids.isEmpty == false
+    cascading.withLock { $0[stream.name] = isCascading ? now : nil }
     if let unfinished, unfinished.erasures?.generation != before?.erasures?.generation {
       added.watcher?(unfinished)
     }

@@ -74,6 +74,7 @@ package struct StreamErasures: Sendable, Equatable {
   /// For each shard, the ID up to which its storage holds no erased record.
   package private(set) var scrubbed: [UInt64] = []
   package private(set) var obstacle: Obstacle?
+  package var openCascades = OpenCascades()
 
   package init() {}
 
@@ -95,6 +96,10 @@ package struct StreamErasures: Sendable, Equatable {
     _ keys: [[UInt8]], ends: [Offset], now: Timestamp, keptDeletes: [Offset]? = nil,
     origin: ErasureOrigin? = nil
   ) throws(CatalogError) {
+    if origin == .first {
+      try add(keys, ends: ends, now: now, keptDeletes: keptDeletes)
+      return try openCascades.open(generation, keys: keys)
+    }
     func hashed(for id: UInt64) -> [ErasedKey] {
       let salt = Self.salt(of: id)
       return keys.map { ErasedKey($0, salt: salt) }
@@ -204,6 +209,7 @@ package struct StreamErasures: Sendable, Equatable {
     var result = withoutKeptDeletes
     for number in pending.indices { result.pending[number].ends = [pending[number].ends[index]] }
     (result.scrubbed, result.obstacle) = (isFinished ? [] : [0], nil)
+    result.openCascades = OpenCascades()
     return result
   }
 
@@ -256,6 +262,7 @@ extension StreamErasures {
         "shard": .integer(Int64(obstacle.shard)), "reason": .string(obstacle.reason),
       ]
     }
+    openCascades.write(into: &members)
     var details = JSONObject()
     for erasure in recent.map({ Pending(summary: $0, keys: [], ends: []) }) + pending {
       details[String(erasure.summary.id)] = erasure.details
@@ -289,6 +296,7 @@ extension StreamErasures {
       }
       return Obstacle(shard: Int(shard), reason: reason)
     }
+    openCascades = try OpenCascades(in: reader)
     guard let details = try reader.optional("details", { $0.asObject }) else { return }
     func missedBy(_ id: UInt64) -> [String] {
       details[String(id)]?["missed_by"]?.asArray?.compactMap(\.asString) ?? []

@@ -27,6 +27,8 @@ public final class Subscription: Sendable {
 
   /// Distinguishes this subscription from all earlier and later ones with the same name.
   public var incarnation: UInt64 { journal.id.rawValue }
+  /// The producer ID with which it appends dead letters. Clients cannot use this prefix.
+  package var producer: String { "_subscription.\(incarnation)" }
   public var version: EntryVersion {
     EntryVersion(incarnation: incarnation, revision: revision)
   }
@@ -90,6 +92,7 @@ public struct SubscriptionSpec: Sendable, Equatable {
   /// The number of unsettled records when the stream expired. It is meaningful only once the stream is gone.
   package var expiredRecords = 0
   package var dismissed = DismissedLosses()
+  package var cleanup = JournalCleanup()
   /// The name of the token that created the subscription. Nil if authentication was off, or before version 0.3.
   package var createdBy: String?
 

@@ -50,6 +50,14 @@ struct ChangeLog {
     if let cursor { deadLettered.append((cursor, record.offset.rawValue)) }
   }
 
+  /// The change is not an event, so only a snapshot stores it.
+  mutating func replaceReasons(with replacement: (_ shard: Int, Offset) -> String?) {
+    for (index, entry) in history.deadLetters.enumerated() {
+      guard let reason = replacement(entry.shardIndex, entry.offset) else { continue }
+      history.deadLetters[index].reason = reason
+    }
+  }
+
   /// Removes a record from the `batchFormed` event of its batch, which must not have been drained yet.
   mutating func removeMember(_ offset: Offset, of cursor: CursorID, fromBatch id: UInt64) {
     for index in events.indices.reversed() {

@@ -42,6 +42,12 @@ struct DeadLetterQueue {
     return Array(entries[start..<end])
   }
 
+  mutating func replaceReasons(with replacement: (_ shard: Int, Offset) -> String?) {
+    for (index, entry) in entries.enumerated() {
+      if let reason = replacement(entry.shardIndex, entry.offset) { entries[index].reason = reason }
+    }
+  }
+
   mutating func rewind() { takenEnd = 0 }
 
   /// Removes and returns a record that was appended to the dead-letter stream.

@@ -737,6 +737,25 @@ struct Dispatcher {
 
   // MARK: Dead letters
 
+  /// The records whose failure reasons can quote them.
+  var failedRecords: [RecordPosition] {
+    let all =
+      deadLetters.entries.map { ($0.shardIndex, $0.offset, $0.reason) }
+      + history.deadLetters.map { ($0.shardIndex, $0.offset, $0.reason) }
+    return all.filter { $0.2 != Self.tooManyDeliveries }.map {
+      RecordPosition(shard: $0.0, offset: $0.1)
+    }
+  }
+
+  /// The caller must then write a snapshot.
+  mutating func forgetReasons(of records: Set<RecordPosition>) {
+    func replacement(_ shard: Int, _ offset: Offset) -> String? {
+      records.contains(RecordPosition(shard: shard, offset: offset)) ? "erased" : nil
+    }
+    deadLetters.replaceReasons(with: replacement)
+    changeLog.replaceReasons(with: replacement)
+  }
+
   /// Returns the next durably undeliverable records, in the order in which they must be appended.
   mutating func nextUndeliverable(max countMax: Int) -> [Undeliverable] {
     deadLetters.take(max: countMax)

@@ -117,6 +117,9 @@ struct JournalNotes: Sendable {
     ]
   }
 
+  /// Makes the next snapshot trim all attempts, so that they can be added again.
+  mutating func forgetAttempts() { (closed, lastSerial, serialAtBase) = ([], 0, 0) }
+
   /// Frequent seeks create many small segments, which must not evict attempts.
   private mutating func mergeSmallestSegments() {
     func size(_ index: Int) -> Int { closed[index - 1].bytes + closed[index].bytes }

@@ -43,6 +43,8 @@ final class SubscriptionJournal {
   private var committedBase: Offset
   /// The endpoint's state that the next flush writes.
   private var nextEndpoint: String?
+  /// The offset at which the current rewrite began, and the attempts that have been stored since.
+  var rewrite: (start: Offset, attempts: [AttemptBatch])?
 
   init(_ owner: SubscriptionOwner, _ engine: Engine, after loaded: JournalLoader.Outcome) {
     self.owner = owner
@@ -102,6 +104,7 @@ final class SubscriptionJournal {
   {
     guard let writer else { return completion(.failure(.fenced)) }
     nextEndpoint = nil
+    if let attempts { rewrite?.attempts.append(attempts) }
     uncommitted.append(Effects(completions: [completion], hasChanges: false))
     write(
       JournalFormat.records(of: DispatchChanges(), bytesMax: writer.recordBytesMax),
@@ -123,12 +126,15 @@ final class SubscriptionJournal {
 
   /// Appends a snapshot after the earlier change sets. When it is durable, the records before it are trimmed, except
   /// for those that a webhook keeps as its attempt history.
-  func appendSnapshot(of state: DispatchState, then completion: @escaping Completion) {
+  /// - Parameter endedAt: The time from which the attempts before the snapshot age, if that is not now.
+  func appendSnapshot(
+    of state: DispatchState, endedAt: Timestamp? = nil, then completion: @escaping Completion
+  ) {
     guard let writer else { return }
     let isWebhook = owner.subscription.spec.webhook != nil
     let now = owner.services.time.now
     let headers = notes.startSegment(
-      at: writer.end, isWebhook: isWebhook, now: now,
+      at: writer.end, isWebhook: isWebhook, now: endedAt ?? now,
       steadyNow: isWebhook ? engine.steadyTime(over: AttemptRetention.age) : now)
     let trimBefore = notes.closed.first?.offsets.lowerBound ?? writer.end
     uncommitted.append(
@@ -136,6 +142,42 @@ final class SubscriptionJournal {
     let bytesMax = min(JournalFormat.partBytesMax, writer.recordBytesMax)
     write(
       JournalFormat.snapshot(of: state, partBytesMax: bytesMax), headers: headers, isSnapshot: true)
+  }
+
+  func beginRewrite() -> Offset {
+    let start = writer?.end ?? .zero
+    rewrite = (start, [])
+    return start
+  }
+
+  /// Appends a snapshot that makes the journal before it obsolete, followed by the attempts. A crash in between loses
+  /// the attempts, but no delivery state. `completion` receives the offset of that snapshot.
+  func finishRewrite(
+    with state: DispatchState, attempts: [(batch: AttemptBatch, time: Timestamp)],
+    then completion: @escaping Completion
+  ) {
+    guard let start = writer?.end, let later = rewrite.take()?.attempts else {
+      return completion(.failure(.fenced))
+    }
+    notes.forgetAttempts()
+    guard owner.subscription.spec.webhook != nil, let endpoint = notes.endpoint else {
+      return appendSnapshot(of: state, then: completion)
+    }
+    appendSnapshot(of: state) { _ in }
+    func day(_ time: Timestamp) -> Int64 {
+      time.milliseconds / AttemptRetention.segmentAge.milliseconds
+    }
+    for (index, (batch, time)) in attempts.enumerated() {
+      appendNote(endpoint: endpoint, attempts: batch) { _ in }
+      // Segments expire as a whole, so old attempts must not share one with new attempts.
+      let next = attempts.dropFirst(index + 1).first?.time ?? owner.services.time.now
+      if isSnapshotDue || day(next) != day(time) {
+        appendSnapshot(of: state, endedAt: time) { _ in }
+      }
+    }
+    for batch in later { appendNote(endpoint: endpoint, attempts: batch) { _ in } }
+    appendNote(endpoint: endpoint, attempts: nil) { result in completion(result.map { _ in start })
+    }
   }
 
   private func committed(at offset: Offset) {

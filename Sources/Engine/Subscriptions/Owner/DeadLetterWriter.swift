@@ -75,7 +75,7 @@ final class DeadLetterWriter {
   var isIdle: Bool { !isWriting && retry.reason == nil }
 
   private var subscription: Subscription { owner.subscription }
-  private var producerID: String { "_subscription.\(subscription.incarnation)" }
+  private var producerID: String { subscription.producer }
 
   func writeNextBatch() {
     // A shard can report what it has only after all earlier appends have completed.

@@ -26,21 +26,24 @@ final class ErasureCheck {
     let answered = attempts.filter { $0.answer != nil }
     let intact = try await request.call {
       (reply: @escaping Request.Reply<Result<Set<RecordPosition>, Problem>>) in
-      ErasureCheck(request) { reply(.success($0)) }.start(answered.flatMap(\.positions), in: stream)
+      ErasureCheck(request.engine, on: request.executor) { reply(.success($0)) }
+        .start(answered.flatMap(\.positions), in: stream, within: timeMax)
     }
     return Set(answered.filter { !intact.isSuperset(of: $0.positions) }.map(\.serial))
   }
 
-  private init(_ request: Request, reply: @escaping (Set<RecordPosition>) -> Void) {
-    engine = request.engine
-    executor = request.executor
+  /// - Parameter reply: Receives the records that have been read and are not erased.
+  init(_ engine: Engine, on executor: any Executor, reply: @escaping (Set<RecordPosition>) -> Void)
+  {
+    self.engine = engine
+    self.executor = executor
     self.reply = reply
   }
 
-  private func start(_ positions: [RecordPosition], in stream: Stream) {
+  func start(_ positions: [RecordPosition], in stream: Stream, within timeMax: Duration) {
     let byShard = Dictionary(grouping: Set(positions), by: \.shard)
     let check = Confined(self, to: executor)
-    timer = executor.schedule(after: Self.timeMax) { check.value.finish() }
+    timer = executor.schedule(after: timeMax) { check.value.finish() }
     pendingShards = stream.shards.count
     for shard in stream.shards {
       read(byShard[shard.index, default: []].map(\.offset).sorted()[...], of: shard)
@@ -79,7 +82,7 @@ final class ErasureCheck {
 }
 
 extension WebhookAttempt {
-  fileprivate var positions: [RecordPosition] {
+  var positions: [RecordPosition] {
     records.flatMap { run in run.offsets.map { RecordPosition(shard: run.shard, offset: $0) } }
   }
 }

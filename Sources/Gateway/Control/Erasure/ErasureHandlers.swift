@@ -15,12 +15,20 @@ enum ErasureHandlers {
       throw Problem(
         .forbidden,
         "The stream \"\(stream.name)\" holds the changes of a view, whose state would keep the "
-          + "data. Erase the key in the view's inputs, then delete the view and create it again. "
-          + "It then loses every row whose records its inputs no longer retain.",
+          + "data. Erase the key in the view's inputs with cascade, or erase a row by its own key "
+          + "with POST /v1/views/\(stream.name):erase.",
         facts: [("view", .text(stream.name))])
     }
-    let keys = try await request.document { body throws(Problem) in try parseKeys(body) }
-    try await TableHandler.requireNoRows(withKeys: keys, in: stream, request)
+    let (keys, cascades) = try await request.document { body throws(Problem) in
+      let fields = try JSONFields(body ?? [:], known: keyFields + ["cascade"])
+      return (try parseKeys(fields), try fields.flag("cascade") ?? false)
+    }
+    var plan: CascadePlan?
+    if cascades {
+      plan = try await CascadePlan.make(from: stream, request)
+    } else {
+      try await TableHandler.requireNoRows(withKeys: keys, in: stream, request)
+    }
     var response: JSONObject = ["dry_run": .bool(isDryRun)]
     if isDryRun {
       let count = try await request.change(.stream) {
@@ -28,23 +36,29 @@ enum ErasureHandlers {
       }
       response["records"] = "\(count.records)"
       response["records_complete"] = .bool(count.isComplete)
+    } else if let plan {
+      let id = try await CascadeRun.erase(keys, by: plan, request)
+      let current = engine.catalog.stream(named: stream.name, incarnation: stream.incarnation)
+      response["erasure"] = .object(try find(id, in: current ?? stream, request))
     } else {
       let receipt = try await request.change(.stream) {
         engine.erase(keys: keys, in: stream, on: request.executor, reply: $0)
       }
-      response["erasure"] = .object(try find(receipt.id, in: receipt.stream, engine))
+      response["erasure"] = .object(try find(receipt.id, in: receipt.stream, request))
     }
+    if let plan { response["plan"] = .array(plan.documents) }
+    let coverage = plan?.coverage
     let copies = try await request.compute { () throws(Problem) in
-      PossibleCopies(of: stream, visibleTo: scopes, engine).documents
+      PossibleCopies(of: stream, after: coverage, visibleTo: scopes, engine).documents
     }
     response["copies"] = .array(copies)
     request.respond(response)
   }
 
-  private static func parseKeys(_ body: JSONValue?) throws(Problem) -> [[UInt8]] {
-    let names = ["key", "keys", "key_base64"]
-    let fields = try JSONFields(body ?? [:], known: names)
-    let given = names.filter { fields[$0] != nil }
+  private static let keyFields = ["key", "keys", "key_base64"]
+
+  private static func parseKeys(_ fields: JSONFields) throws(Problem) -> [[UInt8]] {
+    let given = keyFields.filter { fields[$0] != nil }
     guard given.count <= 1 else {
       throw JSONFields.badValue("/\(given[1])", "send only one of key, keys and key_base64.")
     }
@@ -79,35 +93,40 @@ enum ErasureHandlers {
   }
 
   /// `GET /v1/streams/{stream}/erasures`.
-  static func list(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func list(_ request: Request) async throws(Problem) {
     let page = try Page(try request.query(["page_size", "page_token"]))
     guard let before = page.after.map({ UInt64(decimal: $0) }) ?? UInt64.max else {
       throw Page.invalidToken
     }
-    let status = request.engine.erasureStatus(of: try request.stream())
-    let all = status.map { $0.recent + $0.pending } ?? []
-    let (shown, next) = page.cut(all.filter { $0.id < before }.reversed()) { String($0.id) }
-    request.respond(page, shown, next: next) { document($0, waitingFor: status?.waitingFor) }
+    let stream = try request.stream()
+    try await request.catchUpWithCatalog()
+    let status = request.engine.erasureStatus(of: stream)
+    let cascades = CascadeStatus(of: stream, request)
+    let known = status.map { $0.recent + $0.pending } ?? []
+    let all = Set(known.map(\.id) + cascades.unfinishedIDs).filter { $0 < before }
+    let (shown, next) = page.cut(all.sorted(by: >)) { String($0) }
+    request.respond(page, shown, next: next) { document($0, status, cascades) }
   }
 
   /// `GET /v1/streams/{stream}/erasures/{erasure}`.
-  static func get(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func get(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let id = UInt64(decimal: String(request.rawSecondParameter))
-    request.respond(try find(id, in: try request.stream(), request.engine))
+    let stream = try request.stream()
+    try await request.catchUpWithCatalog()
+    request.respond(try find(id, in: stream, request))
   }
 
-  private static func find(_ id: UInt64?, in stream: Stream, _ engine: Engine) throws(Problem)
+  private static func find(_ id: UInt64?, in stream: Stream, _ request: Request) throws(Problem)
     -> JSONObject
   {
-    if let id, let status = engine.erasureStatus(of: stream) {
-      if let erasure = (status.recent + status.pending).first(where: { $0.id == id }) {
-        return document(erasure, waitingFor: status.waitingFor)
-      }
-      // Erasures complete in order, so one that has left the history is done.
+    if let id, let status = request.engine.erasureStatus(of: stream) {
+      // A stream removes its records in order, so that is done for an erasure that has left the history.
       let hasOlder = status.completedKeys > status.recent.reduce(0) { $0 + $1.keyCount }
-      if hasOlder, let oldest = status.recent.first, id < oldest.id {
-        return ["id": "\(id)", "state": "done", "waiting_for": []]
+      if (status.recent + status.pending).contains(where: { $0.id == id })
+        || hasOlder && id < status.recent.first?.id ?? 0
+      {
+        return document(id, status, CascadeStatus(of: stream, request))
       }
     }
     throw Problem(
@@ -116,15 +135,22 @@ enum ErasureHandlers {
         + "GET /v1/streams/\(stream.name)/erasures.")
   }
 
-  private static func document(_ erasure: ErasureStatus.Request, waitingFor: String?) -> JSONObject
+  private static func document(_ id: UInt64, _ status: ErasureStatus?, _ cascades: CascadeStatus)
+    -> JSONObject
   {
-    let isDone = erasure.completedAt != nil
-    let reasons: [String] = isDone ? [] : [waitingFor].compactMap { $0 }
-    return [
-      "id": "\(erasure.id)", "state": .string(isDone ? "done" : "removing"),
-      "key_count": .int(erasure.keyCount), "requested_at": .time(erasure.requestedAt),
-      "completed_at": erasure.completedAt.map(JSONValue.time) ?? .null,
-      "waiting_for": .array(reasons.map(JSONValue.string)),
-    ]
+    let erasure = status.flatMap { ($0.recent + $0.pending).first { $0.id == id } }
+    let isRemoving = erasure != nil && erasure?.completedAt == nil
+    let reasons =
+      [isRemoving ? status?.waitingFor : nil].compactMap { $0 } + cascades.waitingFor(id)
+    let isDone = !isRemoving && reasons.isEmpty
+    var document: JSONObject = ["id": "\(id)", "state": .string(isDone ? "done" : "removing")]
+    if let erasure {
+      document["key_count"] = .int(erasure.keyCount)
+      document["requested_at"] = .time(erasure.requestedAt)
+      let completedAt = isDone ? erasure.completedAt : nil
+      document["completed_at"] = .some(completedAt.map(JSONValue.time) ?? JSONValue.null)
+    }
+    document["waiting_for"] = .array(reasons.map(JSONValue.string))
+    return document
   }
 }

@@ -9,7 +9,7 @@ struct PossibleCopies {
 
   /// The raw values are part of the API. Copies are listed in this order, so that subscriptions, which can be numerous,
   /// do not displace the others.
-  private enum Kind: String, CaseIterable {
+  enum Kind: String, CaseIterable {
     case forkSource = "fork_source"
     case fork, query
     case queryOutput = "query_output"
@@ -20,30 +20,39 @@ struct PossibleCopies {
     case httpCaches = "http_caches"
     case backups
 
-    var nextStep: String {
-      switch self {
+    static func rowStep(ofView name: String) -> String {
+      "Erase each affected row by its own key with POST /v1/views/\(name):erase. The other rows stay."
+    }
+
+    /// No step may destroy anything but the data of the erased keys.
+    fileprivate func nextStep(for name: String, afterCascade: Bool) -> String {
+      let cascade = "Repeat the erasure with cascade"
+      let untraced =
+        "It reads a stream in which the key cannot be traced. Erase the keys there with cascade"
+      return switch self {
       case .forkSource, .fork: "Erase the key in this stream too."
       case .query:
-        "Its state and its journal may hold the data. To discard them, delete the query "
-          + "and create it again."
+        "Its state and its journal may hold the data. "
+          + (afterCascade ? "Erase the matching keys in its inputs with cascade." : "\(cascade).")
       case .queryOutput, .deadLetters:
-        "Erase the matching records in this stream too. They may have other keys."
+        "Erase the matching records in this stream too, with cascade. They may have other keys, "
+          + "which SELECT _key finds."
       case .view:
-        "If the view reads a table, deleting the key's row there also removes it from the view. "
-          + "To discard the view's state, delete the view and create it again. It then loses "
-          + "every row whose records its inputs no longer retain."
+        (afterCascade ? untraced + ". " : "\(cascade), which retracts the key's records. ")
+          + "To remove a row that remains, send its own key to POST /v1/views/\(name):erase."
       case .table:
-        "The journal and the state file of its rows can keep the bytes of a deleted row until "
-          + "they are compacted. To discard them at once, delete the stream and capture it again."
+        "The journal and the state file of its rows can keep the bytes of a deleted row. "
+          + "\(cascade) to remove them."
       case .sourceConnector:
         "Delete the data in the source system, or a sync can append it again. The connector's "
-          + "journal also holds its latest records."
+          + "journal also holds its latest records. \(cascade) to remove them."
       case .connector: "Delete the data in the system that this connector writes to."
       case .webhook:
-        "Ask the receiver to delete the data. Its responses are hidden, but stay stored for 7 "
-          + "days unless you delete the subscription."
+        "Ask the receiver to delete the data. Its responses stay stored for 7 days. "
+          + (afterCascade ? untraced : cascade) + " to remove them."
       case .consumer:
-        "Delete the data that its consumers have stored, or quoted in failure reasons."
+        "Delete the data that its consumers have stored. Failure reasons can quote it too. "
+          + (afterCascade ? untraced : cascade) + " to remove those."
       case .other: "Your token cannot see some resources. Repeat the dry run with an admin token."
       case .httpCaches: "Purge proxies and CDNs, which can keep pages of records for a year."
       case .backups:
@@ -51,39 +60,60 @@ struct PossibleCopies {
       }
     }
 
-    func document(name: String? = nil, nextStep: String? = nil) -> JSONValue {
+    fileprivate func document(name: String? = nil, nextStep: String? = nil) -> JSONValue {
       var document: JSONObject = ["type": .string(rawValue)]
       if let name { document["name"] = .string(name) }
-      document["next_step"] = .string(nextStep ?? self.nextStep)
+      document["next_step"] = .string(nextStep ?? self.nextStep(for: "", afterCascade: false))
       return .object(document)
     }
   }
 
+  /// The effect of a cascade.
+  struct Coverage: Sendable {
+    struct Copy: Sendable {
+      var kind: Kind
+      var name: String
+      var isVisible: Bool
+      var nextStep: String
+    }
+
+    /// The streams from which the keys are erased. Their readers are listed only if they are in `remaining`.
+    var streams: Set<String> = []
+    var remaining: [Copy] = []
+  }
+
   private let engine: Engine
   private let scopes: Scopes
-  private var names: [Kind: Set<String>] = [:]
+  private let coverage: Coverage?
+  /// The next step for each name.
+  private var steps: [Kind: [String: String]] = [:]
   private var hasHidden = false
   private var reached: Set<String>
   private var unvisited: [Stream]
-  /// The streams of each unvisited family of forks, by the incarnation of its first stream. Loaded on first use.
-  private var families: [UInt64: [Stream]]?
+  private var families = ForkFamilies()
 
-  init(of stream: Stream, visibleTo scopes: Scopes, _ engine: Engine) {
+  init(of stream: Stream, after coverage: Coverage?, visibleTo scopes: Scopes, _ engine: Engine) {
     self.engine = engine
     self.scopes = scopes
+    self.coverage = coverage
     reached = [stream.name]
     unvisited = [stream]
-    if stream.table != nil { add(.table, stream.name, isVisible: true) }
+    if stream.table != nil, coverage == nil { add(.table, stream.name, isVisible: true) }
     addWriters(of: stream)
     while let next = unvisited.popLast() {
       addReaders(of: next)
-      addForks(of: next)
+      for (name, kind) in families.takeRelatives(of: next, engine) { follow(name, as: kind) }
+    }
+    for copy in coverage?.remaining ?? [] {
+      add(copy.kind, copy.name, isVisible: copy.isVisible, nextStep: copy.nextStep)
     }
   }
 
   var documents: [JSONValue] {
-    let named = Kind.allCases.flatMap { kind in (names[kind] ?? []).sorted().map { (kind, $0) } }
-    var documents = named.prefix(Self.namedMax).map { $0.0.document(name: $0.1) }
+    let named = Kind.allCases.flatMap { kind in
+      (steps[kind] ?? [:]).sorted { $0.key < $1.key }.map { (kind, $0.key, $0.value) }
+    }
+    var documents = named.prefix(Self.namedMax).map { $0.0.document(name: $0.1, nextStep: $0.2) }
     if named.count > Self.namedMax {
       documents.append(
         Kind.other.document(
@@ -91,19 +121,30 @@ struct PossibleCopies {
             + "with GET /v1/streams/NAME/resources."))
     }
     if hasHidden { documents.append(Kind.other.document()) }
+    if coverage != nil {
+      documents.append(
+        Kind.deadLetters.document(
+          nextStep: "If appends name a stream in dead_letter, erase the key there too. A dead "
+            + "letter whose key could not be read has none, and stays until it is trimmed."))
+    }
     return documents + [Kind.httpCaches.document(), Kind.backups.document()]
   }
 
-  private mutating func add(_ kind: Kind, _ name: String, isVisible: Bool) {
-    if isVisible { names[kind, default: []].insert(name) } else { hasHidden = true }
+  private mutating func add(_ kind: Kind, _ name: String, isVisible: Bool, nextStep: String? = nil)
+  {
+    guard isVisible else { return hasHidden = true }
+    steps[kind, default: [:]][name] =
+      nextStep ?? kind.nextStep(for: name, afterCascade: coverage != nil)
   }
+
+  private func isCovered(_ stream: String) -> Bool { coverage?.streams.contains(stream) == true }
 
   /// Schedules a visit of the stream and lists it as `kind`, unless it was reached before.
   private mutating func follow(_ name: String, as kind: Kind?) {
     guard let stream = engine.stream(named: name), reached.insert(name).inserted else { return }
     unvisited.append(stream)
-    guard let kind else { return }
-    add(kind, name, isVisible: scopes.allow([.anyOfStreams, .eraseStreams], on: name))
+    guard let kind, !isCovered(name) else { return }
+    add(kind, name, isVisible: scopes.maySee(stream: name))
   }
 
   private func users(_ kind: ResourceKind, that access: StreamReference.Access, _ stream: Stream)
@@ -119,7 +160,10 @@ struct PossibleCopies {
   /// Queries and source connectors write their output to a journal first.
   private mutating func addWriters(of stream: Stream) {
     for user in users(.query, that: .write, stream) {
-      add(.query, user.name, isVisible: user.isVisible(to: scopes))
+      add(
+        .query, user.name, isVisible: user.isVisible(to: scopes),
+        nextStep: "It writes to this stream, so its inputs, its state and its journal may hold the "
+          + "data. Erase the matching keys in its inputs with cascade.")
     }
     for user in users(.connector, that: .write, stream) where user.inputs.isEmpty {
       add(.sourceConnector, user.name, isVisible: user.isVisible(to: scopes))
@@ -129,7 +173,9 @@ struct PossibleCopies {
   private mutating func addReaders(of stream: Stream) {
     for kind in ResourceKind.protectingStreams {
       for user in users(kind, that: .read, stream) {
-        add(Self.kind(of: user), user.name, isVisible: user.isVisible(to: scopes))
+        if !isCovered(stream.name) {
+          add(Self.kind(of: user), user.name, isVisible: user.isVisible(to: scopes))
+        }
         if kind == .view { follow(user.name, as: nil) }
         for output in user.streamReferences where output.access == .write {
           follow(output.name, as: output.field == "into" ? .queryOutput : .deadLetters)
@@ -145,23 +191,5 @@ struct PossibleCopies {
     case .connector: .connector
     default: (user as? Subscription)?.spec.webhook == nil ? .consumer : .webhook
     }
-  }
-
-  /// Adds the whole family, because two forks of one source share its records even after it is deleted.
-  private mutating func addForks(of stream: Stream) {
-    let fork = stream.spec.lifecycle.fork
-    guard fork != nil || engine.hasForks(stream.name) else { return }
-    if families == nil {
-      families = Dictionary(
-        grouping: NodeProblems.all(engine.streams, name: \.name), by: Self.origin)
-    }
-    for relative in families?.removeValue(forKey: Self.origin(of: stream)) ?? [] {
-      let isSource = relative.name == fork?.source || relative.spec.lifecycle.fork == nil
-      follow(relative.name, as: isSource ? .forkSource : .fork)
-    }
-  }
-
-  private static func origin(of stream: Stream) -> UInt64 {
-    stream.spec.lifecycle.fork?.origin ?? stream.incarnation
   }
 }

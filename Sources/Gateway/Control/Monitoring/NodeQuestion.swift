@@ -12,6 +12,8 @@ enum NodeQuestion: Sendable {
   case inboxActivity(String)
   /// Asks for the rejected appends of a stream. `generation` is nil if the stream does not exist.
   case streamRejections(String, generation: UInt64?)
+  /// Asks the node to forget the error messages of the streams' rejected appends, which can quote records.
+  case forgetRejections([String])
   /// Asks when each of the inboxes last accepted an event.
   case inboxesAccepted([String])
   /// Asks for the statistics of those of the subscriptions that the node owns.
@@ -35,6 +37,7 @@ enum NodeQuestion: Sendable {
       case .inboxActivity(let name): ["inbox_activity": .string(name)]
       case .streamRejections(let name, let generation):
         ["stream_rejections": .string(name), "generation": .string(generation?.description ?? "")]
+      case .forgetRejections(let names): ["forget_rejections": .array(names.map(JSONValue.string))]
       case .inboxesAccepted(let names): ["inboxes_accepted": .array(names.map(JSONValue.string))]
       // An older node would reject the question if it had the scope `streams:erase`.
       case .problems(let scopes):
@@ -64,6 +67,8 @@ enum NodeQuestion: Sendable {
     } else if let name = document["stream_rejections"]?.asString {
       self = .streamRejections(
         name, generation: document["generation"]?.asString.flatMap { UInt64($0) })
+    } else if let names = document["forget_rejections"]?.asTexts {
+      self = .forgetRejections(names)
     } else if let names = document["inboxes_accepted"]?.asTexts {
       self = .inboxesAccepted(names)
     } else if let all = document["subscriptions"]?.asArray {
@@ -94,6 +99,9 @@ enum NodeQuestion: Sendable {
       reply(gateway.engine.inbox(named: name)?.localActivity.report ?? [:])
     case .streamRejections(let name, let generation):
       reply(StreamRejections.local(of: name, generation: generation, gateway))
+    case .forgetRejections(let names):
+      StreamRejections.forgetDetails(of: names, gateway)
+      reply([:])
     case .inboxesAccepted(let names): reply(InboxHealth.localAcceptances(of: names, gateway.engine))
     case .unreadableShards(let scopes):
       gateway.engine.settings.background { reply(ShardHealth.answer(for: scopes, gateway)) }

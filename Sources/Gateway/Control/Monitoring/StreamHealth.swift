@@ -12,6 +12,7 @@ enum StreamHealth {
       engine.home(of: $0.shards[0]) == .here
     }
     return tierFailures(in: engine) + erasing.compactMap { stuckErasure(of: $0, engine, now: now) }
+      + CascadeStatus.problems(in: engine, removalTimeMax: removalTimeMax, now: now)
   }
 
   /// Returns one problem for each stream, with its most serious failure on this node.

@@ -57,6 +57,15 @@ enum StreamRejections {
   /// The errors with these statuses describe a request's headers or size, and never its records.
   private static let statusesWithoutContent: Set<Int64> = [401, 403, 404, 405, 408, 413, 415, 429]
 
+  /// Removes the error messages that can quote records.
+  static func forgetDetails(of names: [String], _ gateway: Gateway) {
+    for log in gateway.rejections.streams {
+      for name in names {
+        log.forgetDetails(of: name) { !statusesWithoutContent.contains(Int64($0.status)) }
+      }
+    }
+  }
+
   /// Returns what the client may see of `item`, or nil if that is nothing. A token that can only append may be public,
   /// for example in a web page, so it sees neither other tokens nor addresses.
   static func redacted(_ item: JSONValue, of name: String, for access: Access) -> JSONValue? {

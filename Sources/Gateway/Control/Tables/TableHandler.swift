@@ -39,17 +39,27 @@ enum TableHandler {
   nonisolated(nonsending) static func requireNoRows(
     withKeys keys: [[UInt8]], in stream: Stream, _ request: Request
   ) async throws(Problem) {
-    guard stream.table != nil, let reader = try ViewReader(of: stream, request) else { return }
+    guard try await !keysWithRows(among: keys, in: stream, request).isEmpty else { return }
+    throw Problem(
+      .forbidden,
+      "The table \"\(stream.name)\" has a row with one of these keys. Delete the row in its "
+        + "source, or append null with its key. Then repeat the erasure to remove its history. "
+        + "With cascade, the erasure deletes the row itself.",
+      facts: [("stream", .text(stream.name))])
+  }
+
+  /// Returns no keys unless the stream is a table.
+  nonisolated(nonsending) static func keysWithRows(
+    among keys: [[UInt8]], in stream: Stream, _ request: Request
+  ) async throws(Problem) -> [[UInt8]] {
+    guard stream.table != nil, let reader = try ViewReader(of: stream, request) else { return [] }
+    var result: [[UInt8]] = []
     for (index, key) in keys.enumerated() {
       let found = try await request.call {
         reader.read(RowsRequest(.key(.init(bytes: key))), fresh: index == 0, then: $0)
       }
-      guard !found.rows.isEmpty else { continue }
-      throw Problem(
-        .forbidden,
-        "The table \"\(stream.name)\" has a row with one of these keys. Delete the row in its "
-          + "source, or append null with its key. Then repeat the erasure to remove its history.",
-        facts: [("stream", .text(stream.name))])
+      if !found.rows.isEmpty { result.append(key) }
     }
+    return result
   }
 }

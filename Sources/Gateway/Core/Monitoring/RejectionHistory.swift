@@ -7,7 +7,7 @@ package struct RejectedRequest: Sendable {
 
   package let time: Timestamp
   package let status: Int
-  private let detail: String
+  fileprivate var detail: String
   private let address: String?
   private let requestID: String
 
@@ -81,6 +81,14 @@ package struct RejectionHistory: Sendable {
     group.requests.append(request)
     groups.append(group)
     if groups.count > groupsMax { groups.remove(at: mostRedundantGroup) }
+  }
+
+  mutating func forgetDetails(where canQuote: (RejectedRequest) -> Bool) {
+    for group in groups.indices {
+      for (index, request) in groups[group].requests.enumerated() where canQuote(request) {
+        groups[group].requests[index].detail = "An erasure has removed the message of this error."
+      }
+    }
   }
 
   mutating func removeGroups(where isObsolete: (Group) -> Bool) {

@@ -50,6 +50,10 @@ package final class RejectionLog: Sendable {
     }
   }
 
+  package func forgetDetails(of name: String, where canQuote: (RejectedRequest) -> Bool) {
+    histories.withLock { $0[name]?.forgetDetails(where: canQuote) }
+  }
+
   package var all: [String: RejectionHistory] { histories.withLock { $0 } }
 
   package func groups(of name: String) -> [RejectionHistory.Group] {

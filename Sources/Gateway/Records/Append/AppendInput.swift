@@ -160,7 +160,9 @@ final class AppendInput: Sendable {
     }
     let own = headers.recordHeaders + (headers.key.map { [("millrace-key", $0)] } ?? [])
     (json ?? body).withUnsafeReadableBytes {
-      letters.add($0, problem, at: .onlyRecord, isJSON: json != nil, keeping: own)
+      letters.add(
+        $0, problem, at: .onlyRecord, isJSON: json != nil, key: headers.key.map { Array($0.utf8) },
+        keeping: own)
     }
     return letters.finish(for: stream)
   }

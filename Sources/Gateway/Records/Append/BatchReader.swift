@@ -208,7 +208,8 @@ struct BatchReader {
     let bytes = value.count + parts.byteCount
     guard bytes <= limits.recordBytesMax else {
       let problem = place.locating(Problem(recordOver: limits, bytes: bytes, facts: []))
-      return try reject(value, problem, at: place, isJSON: isJSON, envelope: envelope)
+      return try reject(
+        value, problem, at: place, isJSON: isJSON, key: parts.keyBytes, envelope: envelope)
     }
     try parts.isEmpty ? partitioner.addPlain(value) : partitioner.add(value, parts)
     recordBytes += bytes
@@ -217,10 +218,10 @@ struct BatchReader {
 
   private mutating func reject(
     _ value: Bytes, _ problem: Problem, at place: AppendBody.Location, isJSON: Bool,
-    envelope: ByteBuffer? = nil
+    key: [UInt8]? = nil, envelope: ByteBuffer? = nil
   ) throws(Problem) {
     guard deadLetters != nil else { throw problem }
-    deadLetters!.add(value, problem, at: place, isJSON: isJSON, envelope: envelope)
+    deadLetters!.add(value, problem, at: place, isJSON: isJSON, key: key, envelope: envelope)
     try checkTotals()
   }
 

@@ -17,6 +17,8 @@ struct DeadLetterFrames {
   /// An upper bound on the headers of a dead letter without its envelope, and on the overhead of a frame.
   private static let headerBytesMax = 1024
   private static let errorBytesMax = 512
+  /// A longer key is omitted, because it may be the reason that the record is too large.
+  private static let keyBytesMax = 1024
 
   /// The number of rejected records. An oversized one takes several dead letters.
   private(set) var count = 0
@@ -28,6 +30,8 @@ struct DeadLetterFrames {
   private let frameBytesMax: Int
   private var frames: [FrameDraft] = []
   private var builder: FrameBuilder?
+  /// The key of the record that is being added.
+  private var key: [UInt8]?
 
   /// - Parameter extras: The deduplication metadata of the request.
   init(source: String, _ extras: FrameExtras, _ limits: RequestLimits, frameBytesMax: Int) {
@@ -40,11 +44,14 @@ struct DeadLetterFrames {
 
   /// Adds a rejected value. One that exceeds the record size limit is cut into parts, never truncated.
   /// - Parameter isJSON: Whether `value` is valid JSON without line breaks.
+  /// - Parameter key: The record's key, if it is known, so that an erasure finds the dead letter.
   /// - Parameter own: The headers that the record would have had.
   mutating func add(
     _ value: UnsafeRawBufferPointer, _ problem: Problem, at place: AppendBody.Location,
-    isJSON: Bool, envelope: ByteBuffer? = nil, keeping own: [(name: String, value: String)] = []
+    isJSON: Bool, key: [UInt8]?, envelope: ByteBuffer? = nil,
+    keeping own: [(name: String, value: String)] = []
   ) {
+    self.key = key.flatMap { $0.count <= Self.keyBytesMax ? $0 : nil }
     count += 1
     if count == 1 { firstProblem = problem }
     // Headers are also sent as HTTP headers, so only printable ASCII is kept.
@@ -82,6 +89,7 @@ struct DeadLetterFrames {
   private mutating func add(
     _ value: UnsafeRawBufferPointer, _ headers: [(String, String)], isJSON: Bool, bytesMax: Int
   ) {
+    let bytesMax = max(bytesMax - (key?.count ?? 0), min(bytesMax, Self.headerBytesMax))
     let isText = isJSON || String(validating: value, as: UTF8.self) != nil
     let type = isText ? UploadOptions.textType : AppendBody.unknownType
     guard value.count > bytesMax else { return write(value, type: isJSON ? nil : type, headers) }
@@ -102,7 +110,10 @@ struct DeadLetterFrames {
   private mutating func write(
     _ value: UnsafeRawBufferPointer, type: String?, _ headers: [(String, String)]
   ) {
-    let bytes = headers.reduce(value.count + 32) { $0 + $1.0.utf8.count + $1.1.utf8.count + 4 }
+    let key = key
+    let bytes = headers.reduce(value.count + (key?.count ?? 0) + 32) {
+      $0 + $1.0.utf8.count + $1.1.utf8.count + 4
+    }
     if let used = builder?.byteCount, used + bytes + Self.headerBytesMax > frameBytesMax {
       finishFrame()
     }
@@ -114,7 +125,10 @@ struct DeadLetterFrames {
     text.withUTF8 { text in
       var attributes = RecordAttributes()
       if type != nil { attributes.contentType = UnsafeRawBufferPointer(text) }
-      builder!.append(value, attributes, adding: headers)
+      (key ?? []).withUnsafeBytes { keyBytes in
+        if key != nil { attributes.key = keyBytes }
+        builder!.append(value, attributes, adding: headers)
+      }
     }
     byteCount += bytes
   }

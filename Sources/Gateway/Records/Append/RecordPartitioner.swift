@@ -16,6 +16,7 @@ struct RecordParts {
 
   /// The bytes that count towards the record size limit.
   var byteCount: Int { bytes.count }
+  var keyBytes: [UInt8]? { key.map { Array(bytes[$0]) } }
   var isEmpty: Bool { key == nil && contentType == nil && headers.isEmpty }
 
   mutating func removeAll() {

@@ -2,7 +2,22 @@
 import EngineCore
 import Wire
 
+/// The record `null` that a cascading erasure appends to a stream that is not a table. Only the destinations that can
+/// delete its row receive it.
+package enum ErasureDelete {
+  package static let header = "millrace-erasure"
+}
+
 extension RecordView {
+  var isErasureDelete: Bool {
+    guard value.count == 4, isTombstone else { return false }
+    var isMarked = false
+    forEachHeader { name, _ in
+      if name.elementsEqual(ErasureDelete.header.utf8) { isMarked = true }
+    }
+    return isMarked
+  }
+
   /// Whether the record key consists of other values than these fields. Their order does not matter.
   func hasKey(otherThan fields: [JSONPointer]) -> Bool {
     guard let key else { return false }
@@ -28,6 +43,19 @@ extension ScanBatch {
 }
 
 extension SinkPlan {
+  /// Whether the records suggest that the destination can find a row by its record key.
+  package func identifiesRowsByRecordKey(in chunk: FrameChunk) -> Bool {
+    let fields = primaryKey.map { JSONPointer(tokens: $0) }
+    var (isChangeStream, agrees) = (false, true)
+    chunk.forEachRecord(from: chunk.start) { record in
+      guard record.key != nil else { return true }
+      isChangeStream = record.deleteMarker == false
+      if record.hasKey(otherThan: fields) { agrees = false }
+      return !isChangeStream
+    }
+    return isChangeStream || agrees
+  }
+
   /// Whether the primary key has the position or time of a change, so that each version is meant to be a row.
   package var hasHistoryKey: Bool {
     primaryKey.compactMap { $0.last?.lowercased() }.contains { name in

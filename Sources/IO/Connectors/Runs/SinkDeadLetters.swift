@@ -1,15 +1,30 @@
 // Appends the records that a sink's filter or destination has rejected to its dead-letter stream.
 import EngineCore
+import NIOCore
 import RunJournals
 import Wire
 
 /// Confined to one executor. The sink calls `flush` before it saves a position, so a crash can only repeat records.
 package final class SinkDeadLetters {
+  /// A dead letter whose record must be read again, to find its key and whether it has been erased.
+  private struct Unverified {
+    var origin: (shard: Int, offset: Offset)
+    /// The value that the destination rejected, or nil to use the whole record.
+    var value: ByteBuffer?
+    var message: String
+  }
+
+  private static let readBytes = 64 << 10
+
   private let connector: Connector
   private let name: String
   private let source: Stream
   private let services: RunServices
   private var builders: [Int: FrameBuilder] = [:]
+  private var unverified = CircularBuffer<Unverified>()
+  /// The stream's value at the start of the run.
+  private let erasureGeneration: UInt64
+  /// The appends in flight, plus one while `unverified` is being read.
   private var appendsInFlight = 0
   private var failure: ConnectorFailure?
   private var waiters: [(ConnectorFailure?) -> Void] = []
@@ -18,9 +33,16 @@ package final class SinkDeadLetters {
   package init?(of connector: Connector, reading source: Stream, _ services: RunServices) {
     guard let name = connector.spec.deadLetter else { return nil }
     (self.connector, self.name, self.source, self.services) = (connector, name, source, services)
+    erasureGeneration = source.erasureGeneration
   }
 
   func add(_ failures: [FilterResult.Failure], of batch: SinkBatch) {
+    guard batch.isSnapshot || erasureGeneration == source.erasureGeneration else {
+      for failure in failures {
+        verify(Unverified(origin: (batch.source.shard, failure.offset), message: failure.message))
+      }
+      return
+    }
     var remaining = failures[...]
     batch.source.chunk.forEachRecord(from: batch.source.range.lowerBound) { record in
       if remaining.first?.offset == record.offset, let failure = remaining.popFirst() {
@@ -43,11 +65,77 @@ package final class SinkDeadLetters {
     let id = (rejected["id"]?.asString ?? "").prefix { $0 != "@" }.split(separator: "-").compactMap
     { UInt64($0) }
     let shard = id.count == 2 ? source.shards.first { $0.id.rawValue == id[0] } : nil
-    JSONScanner.flattened(UnsafeRawBufferPointer(rebasing: line[data])).withUnsafeReadableBytes {
-      add(
-        $0, RecordAttributes(), at: shard.map { ($0.index, Offset(id[1])) }, reason: "rejected",
-        rejected["message"]?.asString ?? "")
+    let value = JSONScanner.flattened(UnsafeRawBufferPointer(rebasing: line[data]))
+    let message = rejected["message"]?.asString ?? ""
+    if let shard {
+      return verify(
+        Unverified(origin: (shard.index, Offset(id[1])), value: value, message: message))
     }
+    let key = rejected["key"]?.asString
+    Array((key ?? "").utf8).withUnsafeBytes {
+      add(rejected: value, key: key == nil ? nil : $0, at: nil, message)
+    }
+  }
+
+  private func add(
+    rejected value: ByteBuffer, key: UnsafeRawBufferPointer?,
+    at origin: (shard: Int, offset: Offset)?, _ message: String
+  ) {
+    var attributes = RecordAttributes()
+    attributes.key = key
+    value.withUnsafeReadableBytes { add($0, attributes, at: origin, reason: "rejected", message) }
+  }
+
+  private func verify(_ letter: Unverified) {
+    unverified.append(letter)
+    guard unverified.count == 1 else { return }
+    appendsInFlight += 1
+    readUnverified()
+  }
+
+  private func readUnverified() {
+    guard let (shard, offset) = unverified.first?.origin else {
+      builders.keys.ordered().forEach(append)
+      return appended()
+    }
+    let confined = Confined(self, to: services.executor)
+    services.engine.read(
+      source.shards[shard], from: offset, bytesMax: Self.readBytes, on: services.executor
+    ) { outcome in
+      // A cached read replies at once, so continuing directly could overflow the stack.
+      confined.executor.execute { confined.value.verified(by: outcome) }
+    }
+  }
+
+  private func verified(by outcome: ReadOutcome) {
+    defer { readUnverified() }
+    guard case .frames(let chunk) = outcome else {
+      let letter = unverified.removeFirst()
+      if case .failed(let error) = outcome { return fail("its record cannot be read: \(error)") }
+      // The record has been trimmed.
+      if let value = letter.value {
+        add(rejected: value, key: nil, at: letter.origin, letter.message)
+      }
+      return
+    }
+    let shard = unverified.first?.origin.shard
+    repeat {
+      let letter = unverified.removeFirst()
+      // An erased record is not visited.
+      chunk.forEachRecord(from: letter.origin.offset) { record in
+        guard record.offset == letter.origin.offset else { return false }
+        if let value = letter.value {
+          add(rejected: value, key: record.key, at: letter.origin, letter.message)
+        } else {
+          add(
+            record.value, RecordAttributes(of: record), at: letter.origin, reason: "filter_error",
+            letter.message)
+        }
+        return false
+      }
+    } while unverified.first.map({
+      $0.origin.shard == shard && (chunk.start..<chunk.end).contains($0.origin.offset)
+    }) == true
   }
 
   /// Calls `then` once all records so far are durable, or with the first error.

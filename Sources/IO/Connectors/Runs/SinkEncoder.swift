@@ -48,6 +48,7 @@ struct SinkEncoder {
       isChange || !record.value.starts(with: SinkFilter.deletePrefix)
     {
       if isChange { buffer.writeStaticString(",\"change\":true") }
+      if record.isErasureDelete { buffer.writeStaticString(",\"erasure\":true") }
       buffer.writeStaticString(",\"key\":")
       JSONText.writeEscapedString(key, into: &buffer)
     }

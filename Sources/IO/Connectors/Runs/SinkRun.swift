@@ -159,7 +159,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
       case .batch(let batch):
         for chunk in batch.output {
           chunk.forEachRecord(from: batch.source.range.lowerBound) { record in
-            _ = position.columns?.add(record)
+            if !record.isErasureDelete { _ = position.columns?.add(record) }
             return true
           }
         }
@@ -343,6 +343,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     var firstMisfit: Offset?
     for chunk in chunks where firstMisfit == nil {
       chunk.forEachRecord(from: batch.source.range.lowerBound) { record in
+        if record.isErasureDelete, mode != .appendDedup || !keepsTables { return true }
         if position.columns?.add(record) == true {
           firstMisfit = record.offset
           return false

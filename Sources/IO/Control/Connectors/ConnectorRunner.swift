@@ -419,6 +419,11 @@ final class ConnectorRunner {
     }
   }
 
+  /// Hides the last error of a record, which can quote it.
+  func forgetFilterError() {
+    filterError = filterError.map { _ in "An erasure has removed the message of this error." }
+  }
+
   func view() -> ConnectorView {
     inspectSource()
     return ConnectorView(

@@ -1,0 +1,190 @@
+// Carries out a cascade's plan while the request has the keys in clear text.
+import Engine
+import IO
+import Wire
+
+/// Each part is stored before the next one begins, and finishes by itself. A part that fails does not stop the others,
+/// so that as much as possible is hidden. The cascade then stays open until a request with the same keys succeeds.
+struct CascadeRun {
+  private typealias Part = (subject: String, start: (@escaping CatalogReply<Void>) -> Void)
+
+  private static let frameBytes = 128 << 10
+
+  private let keys: [[UInt8]]
+  private let request: Request
+  private var origin = ErasureOrigin.first
+  /// A sentence about each part that has failed.
+  private var failures: [String] = []
+
+  private var engine: Engine { request.engine }
+  private var executor: any Executor { request.executor }
+
+  /// Returns the ID of the cascade's first erasure.
+  nonisolated(nonsending) static func erase(
+    _ keys: [[UInt8]], by plan: CascadePlan, _ request: Request
+  ) async throws(Problem) -> UInt64 {
+    let root = plan.steps[0].stream
+    var run = CascadeRun(keys: keys, request: request)
+    if let id = root.erasures?.openCascades.id(of: keys) {
+      run.origin = ErasureOrigin(stream: root.incarnation, id: id)
+    }
+    for step in plan.steps { try await run.perform(step) }
+    // The records that were on their way around a cycle have arrived by now.
+    for step in plan.steps where step.isInCycle { _ = try await run.erase(in: step.stream) }
+    let asked = await request.askNodes(.forgetRejections(plan.steps.map(\.stream.name)))
+    if !asked.missing.isEmpty { run.failures.append("A node has not responded.") }
+    let id = run.origin.id
+    if run.failures.isEmpty {
+      let closed: Result<Stream, CatalogError> = await request.wait {
+        request.engine.closeCascade(id, of: root, on: request.executor, reply: $0)
+      }
+      run.note(closed.failure, in: "stream \(root.name)")
+    }
+    guard !run.failures.isEmpty else { return id }
+    let more = run.failures.count > 5 ? " \(run.failures.count - 5) more parts have failed." : ""
+    throw Problem(
+      .catalogFailed,
+      "The cascade has not reached every resource. \(run.failures.prefix(5).joined(separator: " "))"
+        + "\(more) Repeat the request with the same keys.", applied: .maybe,
+      facts: [("erasure", .long(id))])
+  }
+
+  private init(keys: [[UInt8]], request: Request) { (self.keys, self.request) = (keys, request) }
+
+  private nonisolated(nonsending) mutating func perform(_ step: CascadePlan.Step)
+    async throws(Problem)
+  {
+    let stream = step.stream
+    do throws(Problem) {
+      try await appendDeletes(step)
+    } catch {
+      if origin == .first { throw error }
+      failures.append("In stream \(stream.name): \(error.detail)")
+    }
+    guard let ends = try await erase(in: stream) else { return }
+    let (keys, origin, request) = (keys, origin, request)
+    await perform(
+      step.states.map { query -> Part in
+        (
+          "\(query.kind.rawValue) \(query.name)",
+          {
+            StateErasures.erase(
+              keys, in: query, of: stream, before: ends, origin: origin, request, reply: $0)
+          }
+        )
+      })
+    let time = engine.catalog.time
+    await perform(
+      step.journals.map { owner -> Part in
+        (
+          "\(owner.resourceKind.rawValue) \(owner.name)",
+          { reply in
+            request.engine.changeCleanup(of: owner, on: request.executor, reply: reply) {
+              cleanup throws(CatalogError) in
+              try cleanup.add(origin, now: time.now)
+            }
+          }
+        )
+      })
+    for case let subscription as Subscription in step.journals {
+      await waitForDeadLetters(of: subscription)
+    }
+  }
+
+  /// Runs the parts concurrently, so that the timeouts of stopped queries do not add up.
+  private nonisolated(nonsending) mutating func perform(_ parts: [Part]) async {
+    guard !parts.isEmpty else { return }
+    let results: [Result<Void, CatalogError>] = await request.wait { reply in
+      let all = JoinAll<Result<Void, CatalogError>>(parts.count, then: reply)
+      for (index, part) in parts.enumerated() { part.start { all.finish(index, $0) } }
+    }
+    for (part, result) in zip(parts, results) { note(result.failure, in: part.subject) }
+  }
+
+  /// A resource that has been deleted since the plan was made is no failure.
+  private mutating func note(_ error: CatalogError?, in subject: String) {
+    guard let error, error != .notFound else { return }
+    failures.append("In \(subject): \(ResourceKind.stream.problem(error).detail)")
+  }
+
+  /// Returns the offsets before which the stream has no record of the keys, or nil after a failure.
+  /// - Throws: Only if the cascade could not begin.
+  private nonisolated(nonsending) mutating func erase(in stream: Stream) async throws(Problem)
+    -> [Offset]?
+  {
+    // A view erases its own stream.
+    if stream.view != nil {
+      let error: AppendError? = await request.wait {
+        engine.refresh(stream.shards, on: executor, then: $0)
+      }
+      guard let error else { return stream.shards.map(\.tail) }
+      note(CatalogError(error), in: "view \(stream.name)")
+      return nil
+    }
+    let result: Result<ErasureReceipt, CatalogError> = await request.wait {
+      engine.erase(keys: keys, in: stream, origin: origin, on: executor, reply: $0)
+    }
+    if origin == .first {
+      let receipt = try result.mapError(ResourceKind.stream.problem).get()
+      origin = ErasureOrigin(stream: stream.incarnation, id: receipt.id)
+    }
+    note(result.failure, in: "stream \(stream.name)")
+    return try? result.get().ends
+  }
+
+  private nonisolated(nonsending) func appendDeletes(_ step: CascadePlan.Step) async throws(Problem)
+  {
+    let stream = step.stream
+    guard stream.acceptsDeleteRecords else { return }
+    let deleted =
+      step.deletesInDestinations
+      ? keys : try await TableHandler.keysWithRows(among: keys, in: stream, request)
+    let headers = step.deletesInDestinations ? [(ErasureDelete.header, "true")] : []
+    let byShard = Dictionary(grouping: Set(deleted)) {
+      stream.shard(forKeyHash: KeyDigest($0).hash).index
+    }
+    for (index, keys) in byShard.sorted(by: { $0.key < $1.key }) {
+      var rest = keys[...]
+      while !rest.isEmpty {
+        var builder = FrameBuilder(valuesBytesHint: 4 * rest.count)
+        while builder.count == 0 || builder.byteCount < Self.frameBytes, let key = rest.popFirst() {
+          key.withUnsafeBytes { key in
+            var attributes = RecordAttributes()
+            attributes.key = key
+            Array("null".utf8).withUnsafeBytes { builder.append($0, attributes, adding: headers) }
+          }
+        }
+        let draft = builder.finish()
+        let result: Result<Appended, AppendError> = await request.wait {
+          engine.append(draft, to: stream.shards[index], if: .none, on: executor, reply: $0)
+        }
+        if let error = result.failure { throw ResourceKind.stream.problem(CatalogError(error)) }
+      }
+    }
+  }
+
+  /// A subscription sends no dead letter of an erased record, but one that it sent before may not be durable yet.
+  private nonisolated(nonsending) mutating func waitForDeadLetters(of subscription: Subscription)
+    async
+  {
+    guard let target = subscription.spec.deadLetter.flatMap(engine.stream(named:)) else { return }
+    let (engine, executor) = (engine, executor)
+    await perform(
+      target.shards.map { shard -> Part in
+        (
+          "stream \(target.name)",
+          { reply in
+            engine.claimProducer(subscription.producer, epoch: 0, in: shard, on: executor) {
+              reply($0.map { _ in }.mapError { CatalogError($0) })
+            }
+          }
+        )
+      })
+  }
+}
+
+extension CatalogError {
+  fileprivate init(_ error: AppendError) {
+    self = error == .gone ? .notFound : .failed("\(error)", applied: .maybe)
+  }
+}

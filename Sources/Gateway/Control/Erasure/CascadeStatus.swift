@@ -1,0 +1,132 @@
+// Finds the unfinished parts of the cascades that began in one stream, and reports those that are overdue.
+import Engine
+import IO
+import Wire
+
+struct CascadeStatus {
+  private struct Part {
+    var origins: [ErasureOrigin]
+    /// For example "stream orders".
+    var subject: String
+    var reason: String
+    var isVisible: Bool
+  }
+
+  private static let partsShownMax = 20
+
+  /// The sentences for each unfinished cascade, by the ID of its first erasure.
+  private var reasons: [UInt64: [String]] = [:]
+
+  var unfinishedIDs: [UInt64] { Array(reasons.keys) }
+
+  /// The catalog must be at least as new as `stream`, or the parts of a cascade that has just closed can be missing.
+  init(of stream: Stream, _ request: Request) {
+    for id in stream.erasures?.openCascades.ids ?? [] {
+      reasons[id] = [
+        "The cascade has not reached every resource. If its request has failed, repeat it with the "
+          + "same keys."
+      ]
+    }
+    var listed: [UInt64: Set<String>] = [:]
+    for part in Self.parts(visibleTo: request.access.scopes, request.loop.gateway) {
+      let text =
+        part.isVisible
+        ? "In \(part.subject): \(part.reason)" : "A resource that the token cannot see is not done."
+      for origin in part.origins where origin.stream == stream.incarnation {
+        if listed[origin.id, default: []].insert(text).inserted {
+          reasons[origin.id, default: []].append(text)
+        }
+      }
+    }
+  }
+
+  /// Empty if no part of the erasure is pending.
+  func waitingFor(_ id: UInt64) -> [String] {
+    let all = reasons[id] ?? []
+    let omitted = all.count - Self.partsShownMax
+    return all.prefix(Self.partsShownMax) + (omitted > 0 ? ["\(omitted) more are not done."] : [])
+  }
+
+  /// A view's part ends only after it has added the erasures of its stream, so the states are listed first.
+  private static func parts(visibleTo scopes: Scopes, _ gateway: Gateway) -> [Part] {
+    let engine = gateway.engine
+    let states = StateErasures.pending(gateway).map { state in
+      Part(
+        origins: state.origins, subject: "\(state.kind.rawValue) \(state.name)",
+        reason: state.waitingFor,
+        isVisible: state.kind == .query
+          ? scopes.allow(.manageQueries, on: state.name) : scopes.maySee(stream: state.name))
+    }
+    let streams = engine.streamsWithPendingErasures.map { stream in
+      Part(
+        origins: stream.erasures?.pending.flatMap(\.origins) ?? [],
+        subject: "stream \(stream.name)",
+        reason: engine.erasureStatus(of: stream)?.waitingFor ?? "",
+        isVisible: scopes.maySee(stream: stream.name))
+    }
+    let journals = engine.catalog.cleanups.pending.map { owner in
+      Part(
+        origins: owner.cleanup.requests.map(\.origin),
+        subject: "\(owner.resourceKind.rawValue) \(owner.name)",
+        reason: owner.cleanup.obstacle
+          ?? "Its journal is cleaned with the next batch of erasures (--erase-interval).",
+        isVisible: owner.isVisible(to: scopes))
+    }
+    return streams + states + journals
+  }
+
+  // MARK: Monitoring
+
+  static func samples(_ engine: Engine) -> [MetricSample] {
+    [
+      MetricSample(
+        "millrace_erasure_open_cascades", .gauge,
+        "Cascading erasures whose request is in progress or must be repeated.",
+        value: Double(
+          engine.catalog.erasures.withOpenCascades.reduce(0) {
+            $0 + ($1.erasures?.openCascades.ids.count ?? 0)
+          })),
+      MetricSample(
+        "millrace_erasure_pending_journals", .gauge,
+        "Subscriptions and connectors whose journals may still quote erased records.",
+        value: Double(engine.catalog.cleanups.pending.count)),
+    ]
+  }
+
+  private static let requestTimeMax = Duration.seconds(600)
+
+  /// Each problem is reported by the node that owns the resource.
+  static func problems(in engine: Engine, removalTimeMax: Duration, now: Timestamp)
+    -> [HealthProblem]
+  {
+    let open = engine.catalog.erasures.withOpenCascades.compactMap { stream -> HealthProblem? in
+      // The ID of an erasure is the time of its request.
+      guard engine.home(of: stream.shards[0]) == .here,
+        let id = stream.erasures?.openCascades.ids.first,
+        case let since = Timestamp(milliseconds: Int64(clamping: id)), now - since > requestTimeMax
+      else { return nil }
+      return HealthProblem(
+        kind: .erasureStuck, severity: .warning, resource: .init(kind: .stream, name: stream.name),
+        since: since, message: "The cascade of erasure \(id) has not reached every resource.",
+        nextStep: "Repeat the request with the same keys.")
+    }
+    let journals = engine.catalog.cleanups.pending.compactMap { owner -> HealthProblem? in
+      guard engine.home(of: owner.journal) == .here, let since = owner.cleanup.requests.first?.time,
+        now - since > engine.settings.eraseInterval + removalTimeMax
+      else { return nil }
+      return HealthProblem(
+        kind: .erasureStuck, severity: .warning,
+        resource: .init(kind: owner is Connector ? .connector : .subscription, name: owner.name),
+        since: since,
+        message:
+          "The journal may still quote erased records after \(HealthProblem.text(now - since)). "
+          + (owner.cleanup.obstacle ?? "The removal has not started."),
+        nextStep: "Fix the reported cause. The removal then continues automatically.")
+    }
+    return open + journals
+  }
+}
+
+extension Scopes {
+  func maySee(stream name: String) -> Bool { allow([.anyOfStreams, .eraseStreams], on: name) }
+}
