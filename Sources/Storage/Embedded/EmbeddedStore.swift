@@ -162,7 +162,13 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
   package func scrub(
     _ shard: ShardID, mask: ErasureMask, reply: @escaping @Sendable (ScrubOutcome) -> Void
   ) {
-    lane(of: shard).value.scrubber.scrub(shard, mask: mask, reply: reply)
+    lane(of: shard).value.scrubber.scrub(shard, .erased(mask), reply: reply)
+  }
+
+  package func removeTrimmed(
+    _ shard: ShardID, before end: Offset, reply: @escaping @Sendable (ScrubOutcome) -> Void
+  ) {
+    lane(of: shard).value.scrubber.removeTrimmed(shard, before: end, reply: reply)
   }
 
   public func remove(_ shard: ShardID) { lane(of: shard).value.remove(shard) }

@@ -36,6 +36,7 @@ package final class Lane {
 
   package let context: Context
   let counters = LaneCounters()
+  let deleter: LaneFileDeleter
   var log: LaneLog
   /// Dictionary order is not deterministic, so nothing that writes to disk may iterate over this.
   private(set) var shards: [ShardID: ShardLog]
@@ -60,6 +61,7 @@ package final class Lane {
   /// Blocks to measure the free disk space.
   init(_ context: Context, recovered: RecoveredLane) {
     self.context = context
+    deleter = LaneFileDeleter(lane: context.number, disk: context.disk)
     log = recovered.log
     shards = recovered.shards
     checkpoints.restore(recovered)

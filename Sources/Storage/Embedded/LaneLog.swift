@@ -33,6 +33,8 @@ package struct LaneLog {
     var isEmergency = false
     /// May contain records of deleted or trimmed shards.
     var needsErasure = false
+    /// A sync has failed, possibly in an earlier process, so the disk may hold bytes that reads do not return.
+    var mayDifferFromCache = false
   }
 
   var files: [File] = []
@@ -110,6 +112,7 @@ package struct LaneLog {
   /// Called after a failed write or sync. The rest of the file has unknown contents, so nothing may follow it.
   mutating func abandonActive() {
     guard let active else { return }
+    files[active].mayDifferFromCache = true
     // A file without committed groups can be overwritten under a new generation.
     if files[active].commits == 0 { begin(active) } else { seal(active) }
   }

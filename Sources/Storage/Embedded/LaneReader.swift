@@ -232,6 +232,11 @@ package final class LaneReader {
         "the file is missing"))
   }
 
+  /// Runs `job` on the lane's executor once the segment reads of `shard` that are in progress have ended.
+  func afterSegmentReads(of shard: ShardID, _ job: @escaping @Sendable () -> Void) {
+    readExecutor(shard).execute { [executor = lane.executor] in executor.execute(job) }
+  }
+
   /// A shard's reads share one executor, so that a sequential reader finds the position where its last read ended.
   private func readExecutor(_ shard: ShardID) -> any Executor {
     lane.context.readExecutors[Int(shard.rawValue / 7 % UInt64(lane.context.readExecutors.count))]

@@ -296,6 +296,7 @@ package struct StoreRecovery {
       }
       var file = LaneLog.File(slot: slot, path: path, handle: handle, state: .free)
       file.isIrregular = size != options.walFileBytes
+      file.mayDifferFromCache = true
       if let index = outcome.files.firstIndex(where: { $0.slot == slot }) {
         file.generation = outcome.files[index].generation
         let next = outcome.files[(index + 1)...].map(\.first).min() ?? lane.log.nextSequence

@@ -22,10 +22,11 @@ final class WALFilePool {
     guard isEmergency || lane.log.files.count < lane.options.walFilesPerLane else { return }
     isCreatingFile = true
     let (slot, bytes, options) = (lane.log.unusedSlot, lane.log.fileBytes, lane.options)
-    let (disk, number) = (lane.context.disk, lane.context.number)
+    let (disk, number, deleter) = (lane.context.disk, lane.context.number, lane.deleter)
     lane.checkpoints.runInBackground { [lane = lane.confined] in
-      let result = Result { () throws(DiskError) in
-        isEmergency
+      let result = Result { () throws(DiskError) -> SharedFile in
+        try deleter.clear(slot: slot)
+        return isEmergency
           ? try LaneLog.createEmergencyFile(disk, lane: number, slot: slot, options)
           : try LaneLog.createFile(disk, lane: number, slot: slot, bytes: bytes)
       }
@@ -62,12 +63,9 @@ final class WALFilePool {
     guard !files.isEmpty else { return }
     lane.log.files.removeAll { file in files.contains { $0.slot == file.slot } }
     lane.counters.logFiles.set(lane.log.files.count)
-    let (disk, number) = (lane.context.disk, lane.context.number)
+    let deleter = lane.deleter
     lane.context.checkpointExecutor.execute { [lane = lane.confined] in
-      // If a file cannot be deleted, the next startup finds it and tries again.
-      if (try? LogFileList.forget(files.map(\.slot), disk, lane: number)) != nil {
-        for file in files { try? disk.remove(file.path) }
-      }
+      deleter.deleteLogs(files.map(\.slot))
       lane.executor.execute { lane.value.filePool.prepareSpareFile() }
     }
   }

@@ -109,6 +109,7 @@ package final class LaneBackup {
   package func snapshot(_ abort: @escaping @Sendable (BackupFailure) -> Void) -> LaneSnapshot? {
     guard pausesCommits, !lane.isClosing else { return nil }
     pausesCheckpoints = true
+    lane.deleter.backupBegan()
     pinned = lane.log.pin()
     retained = RetainedSegments(lane: lane.context.number, usage: RetainedSegments.Usage(abort))
     let deletions = lane.checkpoints.pendingDeletions
@@ -150,9 +151,8 @@ package final class LaneBackup {
   package func end(then reply: @escaping @Sendable (()) -> Void) {
     detach()
     // Queued after any running checkpoint, which may still move segments into the directory.
-    let (disk, directory) = (lane.context.disk, BackupFiles.directory(lane.context.number))
-    lane.context.checkpointExecutor.execute {
-      try? disk.remove(directory)
+    lane.context.checkpointExecutor.execute { [deleter = lane.deleter] in
+      try? deleter.deleteBackupFiles()
       reply(())
     }
   }

@@ -1,4 +1,4 @@
-// Orders the removal of erased records from a lane's files among its checkpoints and backups.
+// Orders the removal of erased or trimmed records from a lane's files among its checkpoints and backups.
 //
 // A pass of `WALEraser` comes first, and leaves the records only in segments. `SegmentScrubber` then handles one
 // segment per job, so that checkpoints can run in between.
@@ -13,37 +13,60 @@ import Wire
 final class LaneScrubber {
   private struct Request {
     var shard: ShardID
-    var mask: ErasureMask
+    var removal: Removal
+    var progress: Progress
     var reply: @Sendable (ScrubOutcome) -> Void
   }
 
   /// Lets a repeated call continue where the last one had to wait.
-  private struct Progress {
-    var generation: UInt64
+  private final class Progress {
+    let removal: Removal.ID
     /// The pass of `WALEraser` to wait for.
-    var pass: Int
-    /// The segments before this offset hold no erased record, except those that `failure` describes.
+    let pass: Int
+    /// The segments before this offset hold nothing to remove, except those that `failure` describes.
     var next = Offset.zero
     /// The first segment that could not be rewritten in this call. The later ones are rewritten regardless.
     var failure: (offset: Offset, reason: ScrubFailure)?
     var isDone = false
+
+    init(_ removal: Removal.ID, pass: Int) { (self.removal, self.pass) = (removal, pass) }
   }
 
   private unowned let lane: Lane
   private var requests = CircularBuffer<Request>()
+  /// The progress of each shard's latest removal.
   private var progress: [ShardID: Progress] = [:]
   private var isRunning = false
   private var timer: ScheduledJob?
 
   init(_ lane: Lane) { self.lane = lane }
 
-  func scrub(_ shard: ShardID, mask: ErasureMask, reply: @escaping @Sendable (ScrubOutcome) -> Void)
-  {
-    if lane.shards[shard] != nil, progress[shard]?.generation != mask.generation {
-      progress[shard] = Progress(generation: mask.generation, pass: lane.eraser.requestPass())
+  func scrub(
+    _ shard: ShardID, _ removal: Removal, reply: @escaping @Sendable (ScrubOutcome) -> Void
+  ) {
+    guard lane.shards[shard] != nil else {
+      return lane.executor.execute { reply(.waiting(.shardRemoved)) }
     }
-    requests.append(Request(shard: shard, mask: mask, reply: reply))
+    if progress[shard]?.removal != removal.id {
+      progress[shard] = Progress(removal.id, pass: lane.eraser.requestPass())
+    }
+    requests.append(
+      Request(shard: shard, removal: removal, progress: progress[shard]!, reply: reply))
     advance()
+  }
+
+  func removeTrimmed(
+    _ shard: ShardID, before end: Offset, reply: @escaping @Sendable (ScrubOutcome) -> Void
+  ) {
+    if lane.isClosing { return lane.executor.execute { reply(.waiting(.storeClosing)) } }
+    // The trim is not durable yet, or it has failed and its owner reopens the shard.
+    if let earliest = lane.shards[shard]?.earliest, earliest < end {
+      return lane.executor.execute { reply(.waiting(.shardReopening)) }
+    }
+    // A read that began before the trim would return the zeros as records.
+    lane.reader.afterSegmentReads(of: shard) { [lane = lane.confined] in
+      lane.value.scrubber.scrub(shard, .trimmed(before: end), reply: reply)
+    }
   }
 
   func forget(_ shard: ShardID) { progress[shard] = nil }
@@ -62,10 +85,11 @@ final class LaneScrubber {
     defer { if Invariants.isEnabled { checkInvariants() } }
     timer.take()?.cancel()
     while !isRunning, let request = requests.first {
-      guard let shard = lane.shards[request.shard], let state = progress[request.shard] else {
+      guard let shard = lane.shards[request.shard] else {
         finish(.waiting(.shardRemoved))
         continue
       }
+      let state = request.progress
       if state.isDone {
         finish(.done)
       } else if let obstacle {
@@ -79,7 +103,7 @@ final class LaneScrubber {
         }
         return
       } else {
-        startJob(request.mask, of: shard, from: state.next)
+        startJob(request.removal, of: shard, from: state.next)
       }
     }
   }
@@ -97,23 +121,23 @@ final class LaneScrubber {
   }
 
   /// Rewrites the next segment or, after the last one, deletes the files that belong to no segment.
-  private func startJob(_ mask: ErasureMask, of shard: ShardLog, from next: Offset) {
+  private func startJob(_ removal: Removal, of shard: ShardLog, from next: Offset) {
     isRunning = true
-    let (id, segments, scrubber) = (shard.id, shard.segments, SegmentScrubber(lane.context))
-    let segment = segments.first { $0.endOffset > next && max(next, $0.baseOffset) < mask.end }
+    let (id, segments, scrubber) = (shard.id, shard.segments, SegmentScrubber(lane))
+    let segment = segments.first { $0.endOffset > next && max(next, $0.baseOffset) < removal.end }
     lane.checkpoints.runInBackground { [lane = lane.confined] in
       let failure = Result { () throws(ScrubFailure) in
         guard let segment else { return try scrubber.removeFiles(of: id, except: segments) }
-        try scrubber.scrub(segment, mask)
+        try scrubber.scrub(segment, removal)
       }.failure
-      lane.executor.execute { lane.value.scrubber.completed(segment, of: id, failure: failure) }
+      lane.executor.execute { lane.value.scrubber.completed(segment, failure: failure) }
     }
   }
 
-  private func completed(_ segment: SegmentCheckpoint?, of shard: ShardID, failure: ScrubFailure?) {
+  private func completed(_ segment: SegmentCheckpoint?, failure: ScrubFailure?) {
     isRunning = false
     defer { advance() }
-    guard var state = progress[shard] else { return }
+    let state = requests.first!.progress
     if let failure, state.failure == nil { state.failure = (state.next, failure) }
     if let segment {
       state.next = segment.endOffset
@@ -123,6 +147,5 @@ final class LaneScrubber {
     } else {
       state.isDone = true
     }
-    progress[shard] = state
   }
 }

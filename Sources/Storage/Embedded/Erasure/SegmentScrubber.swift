@@ -1,4 +1,4 @@
-// Replaces a segment file with a copy in which erased records are placeholders. Blocks.
+// Replaces a segment file with a copy that lacks the bytes of erased or trimmed records. Blocks.
 //
 // Every frame keeps its length, so the index and the checkpoint describe both versions, and a crash may leave either.
 import NIOCore
@@ -15,26 +15,29 @@ struct SegmentScrubber: Sendable {
   private let disk: any Disk
   private let reader: SegmentReader
   private let checkpointer: Checkpointer
+  private let deleter: LaneFileDeleter
   private let reserveBytes: Int
 
-  init(_ context: Lane.Context) {
+  init(_ owner: Lane) {
+    let context = owner.context
+    deleter = owner.deleter
     (lane, disk, reader) = (context.number, context.disk, context.segmentReader)
     (checkpointer, reserveBytes) = (context.checkpointer, context.reserveBytes)
   }
 
-  func scrub(_ segment: SegmentCheckpoint, _ mask: ErasureMask) throws(ScrubFailure) {
+  func scrub(_ segment: SegmentCheckpoint, _ removal: Removal) throws(ScrubFailure) {
     // The segment may have been trimmed meanwhile, in which case a cached file would keep its space.
     defer { reader.forget(segment) }
     let path = SegmentFiles.records(segment.shard, segment.baseOffset)
     do {
       try checkpointer.finishReplacement()
       try truncate(path, to: segment.bytes)
-      guard try hasMatch(segment, mask) else { return }
+      guard try hasMatch(segment, removal) else { return }
       // The copy must not use the reserve, because appends would then be rejected.
       guard try disk.freeBytes() - segment.bytes >= reserveBytes else {
         throw ScrubFailure.diskFull
       }
-      try replace(segment, at: path, mask)
+      try replace(segment, at: path, removal)
     } catch let failure as ScrubFailure {
       throw failure
     } catch let error as DiskError where error.kind != .notFound {
@@ -46,13 +49,14 @@ struct SegmentScrubber: Sendable {
     }
   }
 
-  /// Deletes the files of trimmed segments, and those that an interrupted checkpoint or rewrite left behind.
+  /// Deletes the files of trimmed segments, and those that a checkpoint, rewrite or backup left behind.
   func removeFiles(of shard: ShardID, except segments: [SegmentCheckpoint]) throws(ScrubFailure) {
     let (directory, kept) = (
       SegmentFiles.directory(shard), Set(segments.map(\.baseOffset.rawValue))
     )
     do throws(DiskError) {
       try checkpointer.finishReplacement()
+      try deleter.finishDeletions()
       guard try disk.exists(directory) else { return }
       try disk.remove(SegmentReplacement(lane: lane, shard: shard).draft)
       for name in try disk.list(directory)
@@ -70,25 +74,25 @@ struct SegmentScrubber: Sendable {
   private func truncate(_ path: String, to bytes: Int) throws(DiskError) {
     let file = try disk.open(path, create: false)
     defer { file.close() }
-    guard try file.size() > bytes else { return }
-    try file.truncate(to: bytes)
+    if try file.size() > bytes { try file.truncate(to: bytes) }
+    // An earlier attempt may have truncated the file without syncing it.
     try file.sync()
   }
 
-  private func hasMatch(_ segment: SegmentCheckpoint, _ mask: ErasureMask) throws -> Bool {
+  private func hasMatch(_ segment: SegmentCheckpoint, _ removal: Removal) throws -> Bool {
     var excluded: [Range<Offset>] = []
-    if mask.keyHashes.count <= Self.filteredKeysMax {
+    if case .erased(let mask) = removal, mask.keyHashes.count <= Self.filteredKeysMax {
       KeyFilter.forEachBlock(of: reader.filterFile(of: segment), hashes: mask.keyHashes) { block in
         if !block.mayContain { excluded.append(block.offsets) }
         return true
       }
     }
-    let end = min(mask.end, segment.endOffset)
+    let end = min(removal.end, segment.endOffset)
     var next = segment.baseOffset
     for skipped in excluded + [end..<end] {
       while next < min(skipped.lowerBound, end) {
         let chunk = try reader.read(segment, from: next, bytesMax: reader.options.indexEveryBytes)
-        if mask.apply(to: chunk) != nil { return true }
+        if removal.apply(to: chunk) != nil { return true }
         next = chunk.end
       }
       next = max(next, skipped.upperBound)
@@ -96,13 +100,13 @@ struct SegmentScrubber: Sendable {
     return false
   }
 
-  private func replace(_ segment: SegmentCheckpoint, at path: String, _ mask: ErasureMask) throws {
+  private func replace(_ segment: SegmentCheckpoint, at path: String, _ removal: Removal) throws {
     let replacement = SegmentReplacement(lane: lane, shard: segment.shard)
     let keysPath = SegmentFiles.keys(segment.shard, segment.baseOffset)
     try checkpointer.begin(replacement)
     // After a failure, the next job or checkpoint tries again and reports it.
     defer { try? checkpointer.finishReplacement() }
-    let filters = try copy(segment, mask, to: replacement.draft)
+    let filters = try copy(segment, removal, to: replacement.draft)
     try disk.remove(keysPath)
     try disk.rename(replacement.draft, to: path)
     // A failure is harmless, because a run without a filter is read.
@@ -112,7 +116,7 @@ struct SegmentScrubber: Sendable {
   }
 
   /// Writes a durable copy and returns its key filters.
-  private func copy(_ segment: SegmentCheckpoint, _ mask: ErasureMask, to path: String) throws
+  private func copy(_ segment: SegmentCheckpoint, _ removal: Removal, to path: String) throws
     -> ByteBuffer
   {
     let file = try disk.open(path, create: true)
@@ -122,7 +126,7 @@ struct SegmentScrubber: Sendable {
     var (next, position) = (segment.baseOffset, 0)
     while next < segment.endOffset {
       let stored = try reader.read(segment, from: next, bytesMax: Self.chunkBytes)
-      let chunk = mask.apply(to: stored) ?? stored
+      let chunk = removal.apply(to: stored) ?? stored
       chunk.forEachFrame { filters.add($0, $1) }
       for buffer in chunk.buffers {
         try file.writePaced(buffer, at: position)

@@ -21,6 +21,8 @@ final class WALEraser {
   private var begunPasses = 0
   /// A pass must begin as soon as the current one has ended.
   private var isPassRequested = false
+  /// The latest pass that a scrub waits for.
+  private var awaitedPass = 0
   private(set) var completedPasses = 0
   /// Whether the last attempt to overwrite a file failed.
   private(set) var isFailing = false
@@ -53,7 +55,8 @@ final class WALEraser {
   func requestPass() -> Int {
     isPassRequested = true
     lane.executor.execute { [lane = lane.confined] in lane.value.eraser.advance() }
-    return begunPasses + 1
+    awaitedPass = begunPasses + 1
+    return awaitedPass
   }
 
   private func beginPass() {
@@ -104,23 +107,29 @@ final class WALEraser {
     lane.checkpoints.request(mayPostpone: true)
   }
 
+  /// Whether the file must also be overwritten where it reads as zeros. That is slow, so only a scrub requires it.
+  private func needsFullOverwrite(_ index: Int) -> Bool {
+    lane.log.files[index].mayDifferFromCache && completedPasses < awaitedPass
+  }
+
   private func erase(_ index: Int) {
     isErasingFile = true
     lane.log.files[index].pins += 1
-    let handle = lane.log.files[index].handle
+    let (handle, isFull) = (lane.log.files[index].handle, needsFullOverwrite(index))
     lane.context.checkpointExecutor.executeGivingWay { [lane = lane.confined] in
-      let isErased = (try? Self.overwriteWithZeros(handle.file)) != nil
-      lane.executor.execute { lane.value.eraser.erased(handle, isErased) }
+      let isErased = (try? Self.overwriteWithZeros(handle.file, isFull: isFull)) != nil
+      lane.executor.execute { lane.value.eraser.erased(handle, isErased, isFull: isFull) }
     }
   }
 
-  private func erased(_ handle: SharedFile, _ isErased: Bool) {
+  private func erased(_ handle: SharedFile, _ isErased: Bool, isFull: Bool) {
     isErasingFile = false
     isFailing = !isErased
     guard let index = lane.log.files.firstIndex(where: { $0.handle === handle }) else { return }
     if Invariants.isEnabled { checkInvariants(erasing: index) }
     lane.log.files[index].pins -= 1
-    lane.log.files[index].needsErasure = !isErased
+    if isFull || !isErased { lane.log.files[index].mayDifferFromCache = !isErased }
+    lane.log.files[index].needsErasure = !isErased || needsFullOverwrite(index)
     lane.committer.resumeIfStalled()
     if isErased { advance() } else { advanceLater() }
   }
@@ -132,7 +141,7 @@ final class WALEraser {
   }
 
   /// Blocks. The first group header stays: it has no records, and recovery needs it to keep generations increasing.
-  private static func overwriteWithZeros(_ file: any DiskFile) throws(DiskError) {
+  private static func overwriteWithZeros(_ file: any DiskFile, isFull: Bool) throws(DiskError) {
     let chunkBytes = 256 << 10
     let zeros = ByteBuffer(repeating: 0, count: chunkBytes)
     let size = try file.size()
@@ -142,7 +151,7 @@ final class WALEraser {
       chunk.clear()
       let count = try file.read(at: position, count: start + chunkBytes - position, into: &chunk)
       let blank = zeros.getSlice(at: 0, length: count)!
-      if chunk != blank { try file.writePaced(blank, at: position) }
+      if isFull || chunk != blank { try file.writePaced(blank, at: position) }
     }
     try file.sync()
   }
