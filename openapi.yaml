@@ -380,8 +380,13 @@ paths:
         or SQL statement returns them. Offsets do not change, and later records with the key are kept. The bytes are
         removed in the background; get the erasure to see when that is done. After a 503, repeat the request.
 
-        Other streams and resources are not changed. `copies` lists those that may hold the data. The stream of a view and
-        the system streams return 403. The audit log records the request, but not the key.
+        Without `cascade`, other streams and resources are not changed. `copies` lists those that may hold the data. The
+        stream of a view and the system streams return 403. The audit log records the request, but not the key.
+
+        With `cascade`, the token also needs `streams:erase` for each stream, table and view in the `plan`,
+        `queries:manage` for each query, `subscriptions:manage` for each subscription, and `connectors:admin` if there is a
+        connector. If a scope is missing, or the pipeline has more than 1,000 resources, the response is 403 and nothing
+        is changed. A cascade that has failed stays in the state `removing` until a request with the same keys succeeds.
       parameters:
         - $ref: "#/components/parameters/dryRun"
       requestBody:
@@ -389,12 +394,18 @@ paths:
         content:
           application/json:
             schema:
-              description: Send exactly one of the fields.
+              description: Send exactly one of `key`, `keys` and `key_base64`.
               type: object
               additionalProperties: false
-              minProperties: 1
-              maxProperties: 1
+              oneOf: [{ required: [key] }, { required: [keys] }, { required: [key_base64] }]
               properties:
+                cascade:
+                  description: |
+                    Whether to follow the key through the pipeline: forks, tables, views, the state and outputs of queries,
+                    dead letters, the rows of included destinations in the mode `append_dedup`, the journals of connectors,
+                    and the stored responses and failure reasons of subscriptions.
+                  type: boolean
+                  x-default: false
                 key: { description: The record key. It is compared byte by byte., type: string, minLength: 1 }
                 keys: { description: Several record keys., type: array, minItems: 1, maxItems: 1000, items: { type: string, minLength: 1 } }
                 key_base64:
@@ -413,10 +424,14 @@ paths:
                 properties:
                   dry_run: { type: boolean }
                   erasure: { description: "Absent in a dry run.", $ref: "#/components/schemas/Erasure" }
-                  records: { description: "In a dry run, the number of records that would be erased.", $ref: "#/components/schemas/UInt64" }
+                  records: { description: "In a dry run, the number of records that would be erased from this stream.", $ref: "#/components/schemas/UInt64" }
                   records_complete:
                     description: False if `records` is a lower bound, because counting stops after 1 GiB or 10 seconds.
                     type: boolean
+                  plan:
+                    description: With `cascade`, every resource that is changed, beginning with this stream.
+                    type: array
+                    items: { $ref: "#/components/schemas/CascadePart" }
                   copies:
                     description: |
                       The places that may still hold the data, including everything downstream of them. The list follows
@@ -473,8 +488,8 @@ paths:
       tags: [streams]
       summary: Get an erasure
       description: |
-        Erasures complete in order. Any ID before the last 32 completed ones is therefore reported as `done`, without
-        times and `key_count`.
+        A stream removes erased records in order. Any ID before the last 32 completed erasures is therefore reported as
+        `done`, without its times and key count, unless it began a cascade that still has unfinished parts.
       responses:
         "200":
           description: The erasure.
@@ -5664,8 +5679,23 @@ components:
         key_count: { type: integer, minimum: 1 }
         requested_at: { $ref: "#/components/schemas/Time" }
         completed_at:
+          description: When the bytes were removed from this stream. The other parts of a cascade can have finished later.
           anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
-        waiting_for: { description: Why the removal is not done yet., type: array, items: { type: string } }
+        waiting_for:
+          description: Why the removal is not done yet. For a cascade, this includes up to 20 of its unfinished parts.
+          type: array
+          items: { type: string }
+    CascadePart:
+      type: object
+      required: [type, name, action]
+      properties:
+        type:
+          description: The first part is a `stream` or a `table`. The other types are those of a possible copy.
+          anyOf:
+            - enum: [stream, table, fork_source, fork, query, query_output, view, dead_letters, source_connector, connector, webhook, consumer]
+            - { type: string }
+        name: { type: string }
+        action: { description: What the cascade does in this resource., type: string }
     PossibleCopy:
       type: object
       required: [type, next_step]
@@ -5677,8 +5707,8 @@ components:
           anyOf:
             - enum: [fork_source, fork, query, query_output, view, table, dead_letters, source_connector, connector, webhook, consumer, other, http_caches, backups]
             - { type: string }
-        name: { description: "Absent for `other`, `http_caches` and `backups`.", type: string }
-        next_step: { description: How to remove the copy., type: string }
+        name: { description: "Absent for `other`, `http_caches`, `backups`, and the `dead_letters` of appends.", type: string }
+        next_step: { description: How to remove the copy without losing other data., type: string }
     StreamSettings:
       type: object
       additionalProperties: false

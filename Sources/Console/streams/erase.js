@@ -8,6 +8,8 @@ import { field } from "../ui/form.js";
 
 /** @type {Record<string, string | undefined>} */
 const COPY_TITLES = {
+  stream: "Stream",
+  table: "Table",
   fork_source: "Fork source",
   fork: "Fork",
   query: "Query",
@@ -23,42 +25,54 @@ const COPY_TITLES = {
   backups: "Backups",
 };
 
-/** @param {{type: string, name?: string, next_step: string}[]} copies */
-function copyList(copies) {
+/** @param {{type: string, name?: string, next_step?: string, action?: string}[]} places The copies or a plan. */
+function placeList(places) {
   return h(
     "ul",
     { class: "consequences" },
-    copies.map(({ type, name, next_step: step }) =>
-      h("li", null, h("strong", null, COPY_TITLES[type] ?? type, name && ` ${name}`, ": "), step),
+    places.map(({ type, name, next_step: step, action }) =>
+      h("li", null, h("strong", null, COPY_TITLES[type] ?? type, name && ` ${name}`, ": "), step ?? action),
     ),
   );
 }
 
 /** @param {string} name @param {() => unknown} onErase Runs when the user closes the result. */
 export function eraseKey(name, onErase) {
-  /** @param {string} key */
-  const request = key => ({ method: "POST", path: path`/v1/streams/${name}:erase`, body: { key } });
+  /** @param {import("../ui/form.js").Values} values */
+  const request = ({ key, cascade }) => ({
+    method: "POST",
+    path: path`/v1/streams/${name}:erase`,
+    body: cascade ? { key, cascade: true } : { key },
+  });
   formDialog({
     title: `Erase a key from ${name}`,
     submitLabel: "Review",
-    body: field({
-      label: "Key",
-      name: "key",
-      required: true,
-      hint: "The next step is a dry run, which counts the records with exactly this key.",
-    }),
-    request: ({ key }) => ({ ...request(key), query: { dry_run: true } }),
-    done: ({ records, records_complete: isComplete, copies }, { key }) =>
+    body: [
+      field({
+        label: "Key",
+        name: "key",
+        required: true,
+        hint: "The next step is a dry run, which counts the records with exactly this key.",
+      }),
+      field({
+        type: "checkbox",
+        label: "Cascade",
+        name: "cascade",
+        hint: "Also erase the key from the tables, views, queries, streams and destinations that it has reached.",
+      }),
+    ],
+    request: values => ({ ...request(values), query: { dry_run: true } }),
+    done: ({ records, records_complete: isComplete, plan, copies }, values) =>
       confirmDialog({
-        title: `Permanently erase this key from ${name}?`,
+        title: `Permanently erase this key from ${name}${plan ? " and its pipeline" : ""}?`,
         submitLabel: "Erase records",
         typeToConfirm: name,
-        request: () => request(key),
+        request: () => request(values),
         consequences: [
           [
             h("strong", null, `${isComplete ? "" : "At least "}${plural(records, "record")}`),
             " with the key ",
-            h("code", null, key),
+            h("code", null, values.key),
             " will be erased, as will any that arrive before you confirm.",
           ],
           "Subscriptions skip the erased records that they have not received.",
@@ -66,14 +80,15 @@ export function eraseKey(name, onErase) {
         ],
         body: [
           isComplete && records === "0" && notice("warn", "No record has this key. Check its case and any spaces."),
-          h("details", null, h("summary", null, `Copies may remain in ${copies.length} places`), copyList(copies)),
+          plan && [h("h3", null, `The cascade changes ${plural(plan.length, "resource")}`), placeList(plan)],
+          h("details", null, h("summary", null, `Copies may remain in ${copies.length} places`), placeList(copies)),
         ],
         done: result =>
           dialog(
             { title: `Erased the key from ${name}` },
             h("p", null, "The records are unreadable now. The list of erasures shows when their bytes are removed."),
             h("h3", null, "Copies may remain here"),
-            copyList(result.copies),
+            placeList(result.copies),
           ).addEventListener("close", onErase),
       }),
   });

@@ -1,5 +1,7 @@
 """Tiering, erasing a key and restoring a backup in the console."""
 
+import pytest
+
 from console.harness import expect
 from support.backups import take, unpacked
 from support.consumers import subscribe
@@ -34,15 +36,18 @@ def test_turn_tiering_on_and_off(console, fresh, bucket):
     console.see("Uploads are turned off.")
 
 
-def test_erase_a_key_after_a_dry_run(console, server, stream):
+@pytest.mark.parametrize("cascades", [False, True])
+def test_erase_a_key_after_a_dry_run(console, server, stream, cascades):
     subscribe(server, f"{stream}.mailer", stream)
     for key in ("<ada>", "<ada>", "bob"):
         server.append(stream, 1, {"Record-Key": key})
     console.open(server, f"/console/streams/{stream}?tab=storage")
     console.click("Erase key")
     console.fill({"Key": "<ada>"})
+    console.dialog.get_by_label("Cascade").set_checked(cascades)
     console.click("Review")
     console.see("2 records with the key <ada> will be erased")
+    expect(console.dialog.get_by_text("The cascade changes 2 resources")).to_have_count(int(cascades))
     assert len(server.read_all(stream)) == 3
     check(console, "erase-confirm")
     console.fill({f"Type {stream} to confirm": stream})

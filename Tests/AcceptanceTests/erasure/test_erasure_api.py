@@ -57,6 +57,7 @@ def test_a_dry_run_counts_and_each_form_of_the_key_erases(server, stream):
     ({"keys": ["a", 7]}, "wrong_type"), ({"keys": []}, "bad_value"), ({"keys": ["a"] * 1001}, "bad_value"),
     ({"key": "a", "keys": ["a"]}, "bad_value"), ({"key_base64": "?"}, "bad_value"),
     ({"key": ""}, "bad_value"), ({"keys": ["a", ""]}, "bad_value"),
+    ({"key": "a", "cascade": "yes"}, "wrong_type"), ({"cascade": True}, "missing_field"),
     ({"key": "a", "dry_run": True}, "unknown_field")])
 def test_invalid_input_erases_nothing(server, stream, body, code):
     fill(server, stream, "a")
@@ -81,7 +82,7 @@ def test_copies_are_followed_downstream_and_only_visible_ones_are_named(fresh):
     assert copies(server, "out") == [("query", "q"), *downstream]
     for query in ("", "?dry_run=true"):
         rejected = server.request("POST", f"/v1/streams/v:erase{query}", {"key": "k"})
-        assert rejected.status == 403 and "delete the view" in rejected.json["detail"]
+        assert rejected.status == 403 and "/v1/views/v:erase" in rejected.json["detail"]
     root = bearer(server.request("PUT", "/v1/tokens/root", {"scopes": ["admin"]}).json["secret"])
     narrow = server.request("PUT", "/v1/tokens/narrow", {"scopes": ["streams:erase:s", "streams:read:dead"]}, root)
     assert copies(server, "s", narrow.json["secret"]) == [("dead_letters", "dead"), ("other", None), *ALWAYS]

@@ -57,6 +57,8 @@ struct CascadePlan {
           + "it does not, erase the key in this stream with cascade.")
     }
     for (index, node) in graph.ordered.enumerated() {
+      // This finds out whether the stream is closed. A failure is reported when the stream is erased.
+      try? await request.refreshShards(node.stream.shards)
       var deletes: [String: DestinationDeletes] = [:]
       for case let connector as Connector in node.readers {
         let connectors = try request.connectors()

@@ -520,15 +520,20 @@ class AsyncClient:
         """Shows which records are in object storage. A stream opts in with the setting `tier={"local": "1d"}`."""
         return await self.call("GET", f"/v1/streams/{name(stream)}/tier")
 
-    async def erase_key(self, stream: str, key: str | bytes, *, dry_run: bool = False) -> dict[str, Any]:
+    async def erase_key(
+        self, stream: str, key: str | bytes, *, dry_run: bool = False, cascade: bool = False
+    ) -> dict[str, Any]:
         """Permanently erases the existing records with this key. A dry run only counts them.
 
+        With `cascade`, the key is also erased from the resources that it has reached, which `plan` in the result lists.
         `copies` in the result lists the places that may still hold the data. Pass `result["erasure"]["id"]` to
         `get_erasure` to see when the bytes are removed.
         """
         if not isinstance(key, (str, bytes)):
             raise TypeError(f"key must be a str or bytes, not {type(key).__name__}")
-        body = {"key": key} if isinstance(key, str) else {"key_base64": base64.b64encode(key).decode()}
+        body: dict[str, Any] = {"key": key} if isinstance(key, str) else {"key_base64": base64.b64encode(key).decode()}
+        if cascade:
+            body["cascade"] = True
         return await self.call("POST", f"/v1/streams/{name(stream)}:erase{'?dry_run=true' if dry_run else ''}", body)
 
     async def get_erasure(self, stream: str, erasure: str) -> dict[str, Any]:
