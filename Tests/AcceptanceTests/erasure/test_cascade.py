@@ -57,10 +57,9 @@ def files_with(server, text):
     return [name for name, data in file_contents(server.directory) if pattern.search(data)]
 
 
-def select(path, table, column="id"):
-    with contextlib.closing(sqlite3.connect(path, timeout=10)) as database:
-        with contextlib.suppress(sqlite3.OperationalError):
-            return sorted(row[0] for row in database.execute(f"SELECT {column} FROM {table}"))
+def select(path, table):
+    with contextlib.closing(sqlite3.connect(path, timeout=10)) as database, contextlib.suppress(sqlite3.Error):
+        return sorted(row[0] for row in database.execute(f"SELECT id FROM {table}"))
     return None
 
 
@@ -170,8 +169,8 @@ def test_forks_and_cycles_are_followed_and_untraced_copies_are_named(fresh, tmp_
     for stream in ("s", "retry", "shared"):
         append(server, stream, map(person, NAMES), key="id")
     assert server.request("PUT", "/v1/stream/branch", None, {"Stream-Forked-From": "/v1/stream/s"}).status == 201
-    for name, stream, dead in [("a", "s", "retry"), ("b", "retry", "s"), ("c", "s", "shared"), ("d", "other", "shared")]:
-        subscribe(server, name, stream, dead_letter={"stream": dead})
+    for stream, dead in [("s", "retry"), ("retry", "s"), ("s", "shared"), ("other", "shared")]:
+        subscribe(server, f"{stream}-{dead}", stream, dead_letter={"stream": dead})
     create(server, "queries", "rekey", "SELECT city AS _key, note FROM s", into="by-city")
     wait_for_records(server, "by-city", 3)
     assert "note-of-ada" in json.dumps(server.read_all("branch"))

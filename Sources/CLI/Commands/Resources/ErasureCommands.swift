@@ -10,8 +10,8 @@ struct StreamsErase: ClientCommand {
         millrace streams erase orders --key user-7 --cascade --wait
 
       The records become unreadable at once, and their bytes are removed later. The output lists \
-      the places that may still hold copies. Requires the scope `streams:erase`, and with --cascade \
-      a scope for each resource that it changes.
+      the places that may still hold copies. Requires the scope `streams:erase`, and with \
+      --cascade a scope for each resource that it changes.
 
       \(ExitCodes.help)
       """)

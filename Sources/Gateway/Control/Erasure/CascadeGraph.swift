@@ -24,7 +24,7 @@ struct CascadeGraph {
   /// Each stream follows those that feed it, except in a cycle.
   private(set) var ordered: [Node] = []
   /// The streams that were left out because of their other writers.
-  private(set) var shared: [(name: String, kind: PossibleCopies.Kind)] = []
+  private(set) var sharedStreams: [(name: String, kind: PossibleCopies.Kind)] = []
   private var nodes: [String: Node] = [:]
 
   nonisolated(nonsending) static func find(from root: Stream, _ request: Request)
@@ -83,7 +83,7 @@ struct CascadeGraph {
       guard !found.isEmpty else { return }
       for node in found {
         nodes[node.stream.name] = nil
-        if let kind = node.kind, kind != .view { shared.append((node.stream.name, kind)) }
+        if let kind = node.kind, kind != .view { sharedStreams.append((node.stream.name, kind)) }
       }
     }
   }

@@ -50,7 +50,7 @@ struct CascadePlan {
     let graph = try await CascadeGraph.find(from: root, request)
     var plan = CascadePlan(scopes: request.access.scopes)
     plan.coverage.streams = Set(graph.ordered.map(\.stream.name))
-    for (name, kind) in graph.shared {
+    for (name, kind) in graph.sharedStreams {
       plan.leave(
         kind, name, isVisible: plan.scopes.maySee(stream: name),
         "Other resources write to this stream too, so the key can have another meaning in it. If "

@@ -40,7 +40,11 @@ actor JournalCleaner {
       let incarnations = Set(local.map(\.incarnation))
       rounds = rounds.filter { incarnations.contains($0.key) }
       for owner in local where !engine.hasStopped { await visit(owner, gateway) }
-      try? await Task.sleep(for: Self.pollInterval)
+      guard !engine.hasStopped else { return }
+      await awaitReply { (reply: @escaping @Sendable (()) -> Void) in
+        let lane = engine.lanes[0]
+        lane.execute { _ = lane.schedule(after: Self.pollInterval) { reply(()) } }
+      }
     }
   }
 

@@ -21,7 +21,7 @@ struct PossibleCopies {
     case backups
 
     static func rowStep(ofView name: String) -> String {
-      "Erase each affected row by its own key with POST /v1/views/\(name):erase. The other rows stay."
+      "Erase each row by its own key with POST /v1/views/\(name):erase. The other rows stay."
     }
 
     /// No step may destroy anything but the data of the erased keys.
