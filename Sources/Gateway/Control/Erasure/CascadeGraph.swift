@@ -39,7 +39,7 @@ struct CascadeGraph {
       resources += 1 + node.readers.count
       guard resources <= resourcesMax else { throw tooLarge }
       for case let query as ContinuousQuery in node.readers {
-        node.states[query.incarnation] = try await StateErasures.plan(
+        node.states[query.incarnation] = try await StateErasureCalls.plan(
           in: query, of: stream, request)
       }
       for reader in node.readers {

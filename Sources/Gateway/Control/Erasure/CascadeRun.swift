@@ -68,7 +68,7 @@ struct CascadeRun {
         (
           "\(query.kind.rawValue) \(query.name)",
           {
-            StateErasures.erase(
+            StateErasureCalls.erase(
               keys, in: query, of: stream, before: ends, origin: origin, request, reply: $0)
           }
         )

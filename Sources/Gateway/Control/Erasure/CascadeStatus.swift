@@ -50,7 +50,7 @@ struct CascadeStatus {
   /// A view's part ends only after it has added the erasures of its stream, so the states are listed first.
   private static func parts(visibleTo scopes: Scopes, _ gateway: Gateway) -> [Part] {
     let engine = gateway.engine
-    let states = StateErasures.pending(gateway).map { state in
+    let states = StateErasureCalls.pending(gateway).map { state in
       Part(
         origins: state.origins, subject: "\(state.kind.rawValue) \(state.name)",
         reason: state.waitingFor,

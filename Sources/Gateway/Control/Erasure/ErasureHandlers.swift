@@ -21,7 +21,7 @@ enum ErasureHandlers {
     }
     let (keys, cascades) = try await request.document { body throws(Problem) in
       let fields = try JSONFields(body ?? [:], known: keyFields + ["cascade"])
-      return (try parseKeys(fields), try fields.flag("cascade") ?? false)
+      return (try Self.keys(in: fields), try fields.flag("cascade") ?? false)
     }
     var plan: CascadePlan?
     if cascades {
@@ -57,7 +57,11 @@ enum ErasureHandlers {
 
   private static let keyFields = ["key", "keys", "key_base64"]
 
-  private static func parseKeys(_ fields: JSONFields) throws(Problem) -> [[UInt8]] {
+  static func parseKeys(_ body: JSONValue?) throws(Problem) -> [[UInt8]] {
+    try keys(in: JSONFields(body ?? [:], known: keyFields))
+  }
+
+  private static func keys(in fields: JSONFields) throws(Problem) -> [[UInt8]] {
     let given = keyFields.filter { fields[$0] != nil }
     guard given.count <= 1 else {
       throw JSONFields.badValue("/\(given[1])", "send only one of key, keys and key_base64.")
@@ -138,19 +142,28 @@ enum ErasureHandlers {
   private static func document(_ id: UInt64, _ status: ErasureStatus?, _ cascades: CascadeStatus)
     -> JSONObject
   {
-    let erasure = status.flatMap { ($0.recent + $0.pending).first { $0.id == id } }
-    let isRemoving = erasure != nil && erasure?.completedAt == nil
-    let reasons =
-      [isRemoving ? status?.waitingFor : nil].compactMap { $0 } + cascades.waitingFor(id)
-    let isDone = !isRemoving && reasons.isEmpty
-    var document: JSONObject = ["id": "\(id)", "state": .string(isDone ? "done" : "removing")]
-    if let erasure {
-      document["key_count"] = .int(erasure.keyCount)
-      document["requested_at"] = .time(erasure.requestedAt)
-      let completedAt = isDone ? erasure.completedAt : nil
-      document["completed_at"] = .some(completedAt.map(JSONValue.time) ?? JSONValue.null)
+    let parts = cascades.waitingFor(id)
+    guard let status, let erasure = (status.recent + status.pending).first(where: { $0.id == id })
+    else {
+      return [
+        "id": "\(id)", "state": .string(parts.isEmpty ? "done" : "removing"),
+        "waiting_for": .array(parts.map(JSONValue.string)),
+      ]
     }
-    document["waiting_for"] = .array(reasons.map(JSONValue.string))
-    return document
+    return document(erasure, waitingFor: status.waitingFor, parts: parts)
+  }
+
+  /// - Parameter parts: A sentence for each unfinished part of the erasure's cascade.
+  static func document(_ erasure: ErasureStatus.Request, waitingFor: String?, parts: [String] = [])
+    -> JSONObject
+  {
+    let reasons: [String] = erasure.completedAt != nil ? [] : [waitingFor].compactMap { $0 }
+    let completedAt = parts.isEmpty ? erasure.completedAt : nil
+    return [
+      "id": "\(erasure.id)", "state": .string(completedAt != nil ? "done" : "removing"),
+      "key_count": .int(erasure.keyCount), "requested_at": .time(erasure.requestedAt),
+      "completed_at": completedAt.map(JSONValue.time) ?? .null,
+      "waiting_for": .array((reasons + parts).map(JSONValue.string)),
+    ]
   }
 }

@@ -92,7 +92,7 @@ actor JournalCleaner {
   {
     guard let stream = gateway.engine.source(of: subscription) else { return [] }
     let keeping = (stream.erasures?.pending ?? []).filter { $0.keptDeletes != nil }
-    let inView = StateErasures.pending(gateway).filter {
+    let inView = StateErasureCalls.pending(gateway).filter {
       $0.kind == .view && $0.name == stream.name
     }
     return Set(

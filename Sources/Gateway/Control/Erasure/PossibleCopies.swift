@@ -92,7 +92,9 @@ struct PossibleCopies {
   private var unvisited: [Stream]
   private var families = ForkFamilies()
 
-  init(of stream: Stream, after coverage: Coverage?, visibleTo scopes: Scopes, _ engine: Engine) {
+  init(
+    of stream: Stream, after coverage: Coverage? = nil, visibleTo scopes: Scopes, _ engine: Engine
+  ) {
     self.engine = engine
     self.scopes = scopes
     self.coverage = coverage

@@ -3,7 +3,7 @@ import Engine
 import IO
 import Wire
 
-enum StateErasures {
+enum StateErasureCalls {
   static func pending(_ gateway: Gateway) -> [PendingStateErasure] {
     gateway.attachedQueries?.pendingStateErasures ?? []
   }
