@@ -76,6 +76,7 @@ package struct StreamErasures: Sendable, Equatable {
   package private(set) var obstacle: Obstacle?
   /// For each shard, the greatest end of any erasure. It is empty in the entries of earlier releases.
   package private(set) var erasedBelow: [Offset] = []
+  package var openCascades = OpenCascades()
 
   package init() {}
 
@@ -97,6 +98,10 @@ package struct StreamErasures: Sendable, Equatable {
     _ keys: [[UInt8]], ends: [Offset], now: Timestamp, keptDeletes: [Offset]? = nil,
     origin: ErasureOrigin? = nil
   ) throws(CatalogError) {
+    if origin == .first {
+      try add(keys, ends: ends, now: now, keptDeletes: keptDeletes)
+      return try openCascades.open(generation, keys: keys)
+    }
     func hashed(for id: UInt64) -> [ErasedKey] {
       let salt = Self.salt(of: id)
       return keys.map { ErasedKey($0, salt: salt) }
@@ -208,6 +213,7 @@ package struct StreamErasures: Sendable, Equatable {
     for number in pending.indices { result.pending[number].ends = [pending[number].ends[index]] }
     result.erasedBelow = Array(erasedBelow.dropFirst(index).prefix(1))
     (result.scrubbed, result.obstacle) = (isFinished ? [] : [0], nil)
+    result.openCascades = OpenCascades()
     return result
   }
 
@@ -263,6 +269,7 @@ extension StreamErasures {
     if !erasedBelow.isEmpty {
       members["erased_below"] = .array(erasedBelow.map { .integer(Int64($0.rawValue)) })
     }
+    openCascades.write(into: &members)
     var details = JSONObject()
     for erasure in recent.map({ Pending(summary: $0, keys: [], ends: []) }) + pending {
       details[String(erasure.summary.id)] = erasure.details
@@ -300,6 +307,7 @@ extension StreamErasures {
       guard ends.count == shardCount else { throw reader.damage("erasures.erased_below") }
       erasedBelow = ends.map { Offset($0) }
     }
+    openCascades = try OpenCascades(in: reader)
     guard let details = try reader.optional("details", { $0.asObject }) else { return }
     func missedBy(_ id: UInt64) -> [String] {
       details[String(id)]?["missed_by"]?.asArray?.compactMap(\.asString) ?? []
