@@ -4716,6 +4716,60 @@ paths:
         "409": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/erasure-list:
+    get:
+      operationId: exportErasureList
+      security: [{ token: [admin] }]
+      tags: [operation]
+      summary: Export the erasure list
+      description: |
+        Returns the erasures of the last `erasure-list-age` (400 days), including those of deleted streams. Pass the
+        document to `millrace restore --erasure-list`, which repeats the erasures that were made after its backup. The
+        list has hashes in place of the keys. These can confirm a guessed key, so protect the list like a backup.
+      responses:
+        "200":
+          description: The erasure list.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/ErasureList" }
+        "400": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+    post:
+      operationId: applyErasureList
+      security: [{ token: [admin] }]
+      tags: [operation]
+      summary: Apply an erasure list
+      description: |
+        Repeats the erasures of an exported list that this store lacks, because it was restored from an earlier backup.
+        Their records are unreadable on every node once the request returns. Records that were appended after an erasure
+        are kept. Sending a list again is harmless.
+
+        A corrupt list, or the list of another store, returns 400 and changes nothing. If a stream cannot take all of its
+        erasures at once, the response is `catalog_full`. Send the list again when the pending erasures are done.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/ErasureList" }
+      responses:
+        "200":
+          description: The list is applied.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [applied, warnings]
+                properties:
+                  applied: { description: The number of erasures that this request added to streams., type: integer, minimum: 0 }
+                  warnings:
+                    description: "The remaining steps, such as those for tables, views and queries whose state can still have the keys."
+                    type: array
+                    items: { type: string }
+        "400": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /openapi.yaml:
     get:
       operationId: openapi
@@ -5666,6 +5720,35 @@ components:
         completed_at:
           anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
         waiting_for: { description: Why the removal is not done yet., type: array, items: { type: string } }
+    ErasureList:
+      type: object
+      required: [format, list_id, exported_at, erasures]
+      properties:
+        format: { description: "The version of the format, which is 1.", type: integer }
+        list_id: { description: The ID that a store shares with its backups., type: [string, "null"] }
+        exported_at: { $ref: "#/components/schemas/Time" }
+        erasures:
+          description: Oldest first. A part of this array is a valid list too.
+          type: array
+          items: { $ref: "#/components/schemas/ListedErasure" }
+    ListedErasure:
+      description: The checksum covers the exact text of every field, so pass the entry on unchanged.
+      type: object
+      required: [type, name, incarnation, created_at, restore, id, requested_at, ends, hashes, checksum]
+      properties:
+        type: { description: "The type of the resource, such as `stream`.", type: string }
+        name: { description: The name of the resource., type: string }
+        incarnation: { $ref: "#/components/schemas/UInt64" }
+        created_at: { description: When the resource was created., type: string }
+        restore: { description: The ID of the stream's latest restore before the erasure., type: [string, "null"] }
+        id: { $ref: "#/components/schemas/UInt64" }
+        requested_at: { description: When the erasure was requested., type: string }
+        ends:
+          description: For each shard, the offset from which records of the keys are kept.
+          type: array
+          items: { $ref: "#/components/schemas/UInt64" }
+        hashes: { description: The hashes of the keys in Base64., type: string }
+        checksum: { description: Detects a corrupt entry., type: string }
     PossibleCopy:
       type: object
       required: [type, next_step]

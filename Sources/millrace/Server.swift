@@ -78,7 +78,14 @@ final class Server: Sendable {
       store, tier, configuration, cluster: cluster?.engineConfiguration, filters: sql.filters,
       lanes: lanes, clock: clock, logger: logger)
     try await Self.checkOrigin(of: store, engine, configuration, on: lanes[0], logger)
+    let isFirstStart = tier?.retention.isPending == true
     await tier?.attach(engine)
+    let erasureList = ErasureListKeeper(
+      engine, archive: tier?.erasures, age: configuration.erasureListAge, logger: logger)
+    // Other starts must not depend on the bucket, and `attach` has already waited for an unreachable one.
+    let isReachable = tier?.retention.isPending == false
+    let needsBucket = isFirstStart && (configuration.rehearse || isReachable)
+    await erasureList.prepare(bucketWait: .seconds(needsBucket ? 10 : 2))
     let queries = Queries(engine: engine, runner: sql.continuous, clock: clock) {
       logger.warning("\($0)")
     }
@@ -115,6 +122,7 @@ final class Server: Sendable {
     connectors.start()
     gateway.setStarting(false)
     try await cluster?.join(engine, queries, port: http.port, superseded: superseded)
+    erasureList.start()
   }
 
   private static func listen(
@@ -199,6 +207,9 @@ final class Server: Sendable {
     var settings = configuration.engine(logger)
     settings.filters = filters
     if let retention = tier?.retention { settings.keepsExpiredTiers = { retention.isPending } }
+    if let archive = tier?.erasures, !configuration.rehearse {
+      settings.uploadErasure = { archive.upload($0, reply: $1) }
+    }
     let catalog = try await store.preparedCatalog(
       isRehearsal: configuration.rehearse, on: lanes[0], logger)
     let opened = await withCheckedContinuation { continuation in

@@ -22,7 +22,7 @@ public enum ClientCommands {
   public static var operation: [any ParsableCommand.Type] {
     [
       StatusCommand.self, WhoamiCommand.self, ProblemsCommand.self, BackupCommand.self,
-      BenchCommand.self,
+      ErasureListCommand.self, BenchCommand.self,
     ]
   }
 

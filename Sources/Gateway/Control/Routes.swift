@@ -442,6 +442,12 @@ enum Routes {
       needs: .metrics),
     Route(
       "GET", "/v1/backup", "takeBackup", BackupHandler.take, [.isBulk, .isAudited], needs: .admin),
+    Route(
+      "GET", "/v1/erasure-list", "exportErasureList", async: ErasureListHandlers.export,
+      [.isBulk, .isAudited], needs: .admin),
+    Route(
+      "POST", "/v1/erasure-list", "applyErasureList", async: ErasureListHandlers.apply,
+      needs: .admin),
     Route("GET", "/openapi.yaml", "openapi", OperationHandlers.openapi, needs: nil),
     Route("GET", "/docs", "docs", ConsolePage.docs, needs: nil),
     Route(

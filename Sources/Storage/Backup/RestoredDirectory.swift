@@ -64,7 +64,7 @@ package struct RestoredDirectory {
     }
   }
 
-  private func clear() throws(DiskError) {
+  package func clear() throws(DiskError) {
     // Remove the lanes last, because without them a server would treat the remains as a new directory.
     let names = try disk.list("").filter { !Self.ignored.contains($0) && $0 != LaneFiles.root }
     for name in names + [LaneFiles.root] { try disk.remove(name) }

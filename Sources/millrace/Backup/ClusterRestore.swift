@@ -1,4 +1,5 @@
 // `millrace restore --to`: restores an archive to a temporary directory, and migrates that to an empty cluster.
+import BucketControl
 import Engine
 import Glibc
 import NIOCore
@@ -6,6 +7,7 @@ import Wire
 
 extension RestoreCommand {
   func restore(_ archive: String, to target: MigrationTarget) async throws {
+    let lists = try openErasureLists()
     do {
       try await target.checkIsUnused()
       let scratch = try ScratchDirectory(
@@ -21,13 +23,21 @@ extension RestoreCommand {
           "Nothing was restored. Use an earlier backup. Or restore this one with --data, trim the "
             + "corrupt records, and then run `millrace migrate`.")
       }
+      var erasures = try await apply(lists, to: scratch.data, isForCluster: true)
       let job = try await MigrationJob(scratch.data, to: target, archive: "-\(unpacked.checksum)")
       try saveConnectorKey(from: scratch, isUsed: job.plan.connectors > 0)
       Console.output(job.summary)
       let backup = "the backup taken at \(RFC3339.text(unpacked.time))"
-      let (_, total) = try await job.run(origin: backup, isQuiet: quiet)
+      let (outcome, total) = try await job.run(origin: backup, isQuiet: quiet)
       await job.close()
-      Console.output("Restored \(backup) to \(target.location): \(total).\n\n")
+      if case .wasMoved = outcome, erasures.applied > 0 {
+        erasures.applied = 0
+        erasures.warnings.append(
+          "An earlier run had finished, so this one changed nothing. If that run lacked the "
+            + "erasure list, run `millrace erasures apply FILE` before you let clients in.")
+      }
+      Console.output("Restored \(backup) to \(target.location): \(total).\n")
+      Console.output("\(erasures.text)\n\n")
       let key = connectorKey ?? "the output of `tar -xOf ARCHIVE connector.key`"
       Console.output(
         job.instructions(Self.effects, connectorKey: scratch.connectorKey == nil ? nil : key))

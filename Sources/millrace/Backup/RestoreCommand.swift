@@ -1,5 +1,6 @@
 // `millrace restore`: creates a data directory or a cluster from a backup or a bucket.
 import ArgumentParser
+import BucketControl
 import Engine
 import Glibc
 import Wire
@@ -23,6 +24,9 @@ struct RestoreCommand: AsyncParsableCommand {
 
       The command then verifies the restored data. If the data was already corrupt when the backup \
       was taken, the command lists the corruption and keeps DIR.
+
+      The command repeats the erasures that were made after the backup. It finds them in the file \
+      given with --erasure-list, and in the bucket if you pass the server's --tier-* settings.
 
       With --from, the command rebuilds a lost server from the latest catalog snapshot in its \
       bucket, and lists what was lost. The records stay in the bucket, which is only read. Records \
@@ -54,6 +58,10 @@ struct RestoreCommand: AsyncParsableCommand {
     help: ArgumentHelp(
       "With --to: file to create with the archive's connector key.", valueName: "PATH"))
   var connectorKey: String?
+  @Option(
+    help: ArgumentHelp(
+      "File from `millrace erasures export`, whose erasures are applied.", valueName: "FILE"))
+  var erasureList: String?
   @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
   @Option(
     help: ArgumentHelp(
@@ -74,8 +82,8 @@ struct RestoreCommand: AsyncParsableCommand {
     guard (archive == nil) != (from == nil), archive?.hasPrefix("s3://") != true else {
       throw ValidationError("Specify either a backup archive or --from s3://BUCKET/PREFIX.")
     }
-    guard from != nil || (snapshot == nil && !dryRun && !json && tier.given.isEmpty) else {
-      throw ValidationError("--snapshot, --dry-run, --json and --tier-* require --from.")
+    guard from != nil || (snapshot == nil && !dryRun && !json) else {
+      throw ValidationError("--snapshot, --dry-run and --json require --from.")
     }
     if data?.hasPrefix("nats://") == true {
       throw ValidationError("--data takes a directory. Use --to for the store of a cluster.")
@@ -94,7 +102,7 @@ struct RestoreCommand: AsyncParsableCommand {
   }
 
   func run() async throws {
-    if let archive, let data { try restore(archive, to: data) }
+    if let archive, let data { try await restore(archive, to: data) }
     if let archive, data == nil { try await restore(archive, to: MigrationTarget(to, nats, pools)) }
     guard let from else { return }
     try await restore(fromBucket: from)
@@ -109,14 +117,17 @@ struct RestoreCommand: AsyncParsableCommand {
     """
 
   /// A directory with corrupt data is kept, because it may be the only copy.
-  private func restore(_ archive: String, to data: String) throws {
+  private func restore(_ archive: String, to data: String) async throws {
+    let lists = try openErasureLists()
     let unpacked = try unpack(archive, to: data)
+    let erasures = try await apply(lists, to: data, isForCluster: false)
     Console.output(
       """
       Restored the backup taken at \(RFC3339.text(unpacked.time)) to \(data) \
       (\(ByteCount.readable(unpacked.bytes))).
       Next, run `millrace verify \(data)` to check the data, then `millrace serve --data \(data)`.
       \(Self.effects)
+      \(erasures.text)
 
       """)
     guard let verification = verify(data) else { return }

@@ -272,6 +272,12 @@ struct Configuration: Sendable, Equatable {
       "erase-interval", "How often stored data is rewritten to remove the bytes of erased keys.",
       \.eraseInterval, in: .zero ... .seconds(30 * 86_400)))
   var eraseInterval: Duration = EngineSettings().eraseInterval
+  @Declared(
+    .duration(
+      "erasure-list-age",
+      "How long an erasure stays in the list that restores apply. Must exceed the age of your backups.",
+      \.erasureListAge, in: .seconds(1) ... .seconds(36_500 * 86_400)))
+  var erasureListAge: Duration = .seconds(400 * 86_400)
   @Declared(.choice("log-level", "Minimum level of log messages.", \.logLevel))
   var logLevel: Logger.Level = .info
   @Declared(.choice("log-format", "Format of the log on standard error.", \.logFormat))

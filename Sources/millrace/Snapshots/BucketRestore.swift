@@ -5,10 +5,11 @@ import Wire
 
 extension RestoreCommand {
   func restore(fromBucket from: String) async throws {
-    let plan = try await makePlan(TierSettings.load(tier.given, url: (from, "--from")))
+    let settings = try TierSettings.load(tier.given, url: (from, "--from"))
+    let (plan, erasures) = try await makePlan(settings, openErasureList())
     let directory = dryRun ? nil : data
     if let directory { try restore(plan, to: directory) }
-    let report = RestoreReport(plan: plan, directory: directory)
+    let report = RestoreReport(plan: plan, erasures: erasures, directory: directory)
     Console.output(json ? report.json : report.text)
     guard plan.hasGaps else { return }
     throw failure(
@@ -16,7 +17,9 @@ extension RestoreCommand {
         + "put the objects back, or trim the shards beyond them.")
   }
 
-  private func makePlan(_ settings: TierSettings) async throws -> RestorePlan {
+  private func makePlan(_ settings: TierSettings, _ erasures: RestoredErasures) async throws -> (
+    RestorePlan, ErasureReport
+  ) {
     let reason: String
     do {
       let key = try SnapshotKey.load(
@@ -28,7 +31,13 @@ extension RestoreCommand {
       let wanted = snapshot.map { String($0.dropLast(includesDeleted ? suffix.count : 0)) }
       let choice = try await SnapshotChoice.choose(wanted, in: bucket, key: key)
       if !quiet { Console.error("Read \(choice.name). Listing the objects.\n") }
-      return try await RestorePlan(choice, in: bucket, includesDeleted: includesDeleted)
+      var plan = try await RestorePlan(choice, in: bucket, includesDeleted: includesDeleted)
+      let archived = try await ArchivedErasures.read(
+        for: plan.identity, except: [], in: bucket, key: key)
+      let catalog = plan.catalog(listing: archived.erasures)
+      let report = try await erasures.replay(archived, in: catalog)
+      plan.store(catalog.changes)
+      return (plan, report)
     } catch CatalogLoadError.document(let key, let cause) {
       reason = "cannot read the entry \(key): \(cause)\nUse the version that the server ran."
     } catch {

@@ -22,6 +22,7 @@ struct OpenedTier: Sendable {
 
   let log: TieredStore
   let retention: FormerRetention
+  let erasures: ErasureArchive
   private let access: Access
   private let owner: BucketOwner
 
@@ -61,6 +62,7 @@ struct OpenedTier: Sendable {
     self.owner = owner
     retention = FormerRetention(
       owner, key: access.key, discarding: configuration.tier.discardedStores)
+    erasures = ErasureArchive(owner, key: access.key)
     var options = configuration.tier.options(
       for: owner.identity, isCluster: configuration.storeLocation.isCluster)
     options.isReadOnly = configuration.rehearse

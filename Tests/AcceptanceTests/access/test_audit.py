@@ -28,13 +28,13 @@ ENTRY = {"$schema": "https://json-schema.org/draft/2020-12/schema", "$ref": "#/c
 
 def administrative():
     """Every operation that is written down, as (operationId, METHOD, path, scopes): all that take a token and neither
-    read, query, append nor consume, and the backup, which reads everything."""
+    read, query, append nor consume, and the exports of the backup and the erasure list."""
     for (method, path), operation, _ in operations():
         needed = [scope for one in operation["security"] for scope in one["token"]]
         changes = method not in ("GET", "HEAD") and needed not in (
             ["streams:append"], ["streams:create", "streams:manage"], ["subscriptions:consume"], ["sql:run"])
         changes = changes or method != "GET" and path.startswith("/v1/inboxes")
-        if operation["security"] and (changes or operation["operationId"] == "takeBackup"):
+        if operation["security"] and (changes or operation["operationId"] in ("takeBackup", "exportErasureList")):
             yield operation["operationId"], method, path.format(**PLACES), needed
 
 

@@ -177,6 +177,7 @@ class Client:
         self.settling: deque[tuple[str, str]] = deque(maxlen=50)  # subscriptions and ack_ids
         self.attempt: dict[str, str] = {}
         self.erasure: dict[str, str] = {}
+        self.erasure_list: object = {}
         self.last: deque[str] = deque(maxlen=4)
         self.sequence = itertools.count()
         self.count = 0
@@ -259,6 +260,8 @@ class Client:
             pass
         elif operation == "eraseKey" and "erasure" in answer.json:
             self.erasure = ask.names | {"erasure": answer.json["erasure"]["id"]}
+        elif operation == "exportErasureList":
+            self.erasure_list = answer.json
         elif operation == "pull":
             self.settling += [(ask.names["subscription"], one["ack_id"]) for one in answer.json["messages"]]
         elif operation in ("listAttempts", "testWebhook", "resendAttempt"):
@@ -445,6 +448,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "trimShard": (2, lambda client: Ask({"before": client.any("tail", "0", "5", "99999")})),
     "appendToStream": (30, append), "appendToShard": (10, append), "readStream": (12, read), "readShard": (12, read),
     "uploadToStream": (3, upload), "uploadToShard": (2, upload), "takeBackup": (1, PLAIN),
+    "exportErasureList": (1, PLAIN), "applyErasureList": (1, lambda client: Ask(client.erasure_list)),
     "listSubscriptions": (1, LIST), "ensureSubscription": (5, ensure_subscription), "getSubscription": (2, PLAIN),
     "changeSubscription": (3, lambda client: Ask(client.any(
         {"max_in_flight": client.any(10, 100)}, {"dead_letter": None}, {"delivery": {"headers": {"x-a": "b"}}}))),
@@ -591,7 +595,7 @@ PASSING = (
 def soaking(seed: int, pause: float = 0) -> Iterator[Soak]:
     """A small server that has started. It soon notices who is gone, so that a round need not wait for that."""
     settings = "--webhook-allow 127.0.0.0/8 --loops 2 --heartbeat 1s --head-timeout 2s --body-timeout 2s".split()
-    settings += ["--sql-idle-timeout", "300ms", "--erase-interval", "200ms"]
+    settings += ["--sql-idle-timeout", "300ms", "--erase-interval", "200ms", "--erasure-list-age", "1s"]
     chance = random.Random(seed)
     answers = [204] * 16 + [500, 500, (200, {}, b"thanks"), None]
     # glibc keeps an arena for each thread, and each grows for long: one tells sooner what is really held.

@@ -25,6 +25,9 @@ package struct SnapshotName: Sendable, CustomStringConvertible {
 }
 
 struct CatalogSnapshot: Sendable {
+  /// Has the keys of the erasure list without their values, which are objects of their own.
+  static let erasureKeysBucket = "erasure-keys"
+
   var time: Timestamp
   /// The contents of the file that holds the key of the connectors' configurations.
   var connectorKey: String
@@ -56,6 +59,10 @@ struct CatalogSnapshot: Sendable {
   static func entries(of meta: any MetaStore) throws(MetaError) -> [String: [MetaRecord]] {
     let last = [StoredStream.bucket, TierIdentity.bucket, ShardIDBlock.bucket]
     var entries: [String: [MetaRecord]] = [:]
+    entries[ErasureList.idBucket] = try meta.list(ErasureList.idBucket)
+    entries[erasureKeysBucket] = try meta.list(ErasureList.bucket).map {
+      MetaRecord(key: $0.key, value: [], revision: Revision(1))
+    }
     for bucket in CatalogContents.buckets.filter({ !last.contains($0) }) + last {
       entries[bucket] = try meta.list(bucket)
     }

@@ -45,6 +45,7 @@ package struct RestorePlan {
   {
     self.choice = choice
     seed.entries = choice.snapshot.entries
+    seed.entries[CatalogSnapshot.erasureKeysBucket] = nil
     // This rejects the features of later releases, whose members would be lost below.
     _ = try CatalogContents.load { name throws(MetaError) in choice.snapshot.entries[name] ?? [] }
     try await restoreShards(from: bucket, includesDeleted: includesDeleted)
@@ -53,6 +54,34 @@ package struct RestorePlan {
     try rewrite(StoredQuery.self) { $0.restore(query: &$1) }
     try rewrite(StoredConnector.self) { $0.restore(connector: &$1) }
     restoreCounters()
+  }
+
+  package var identity: TierIdentity { choice.identity }
+
+  /// Returns the catalog to apply erasures to. Its list has those of `archived` that the snapshot already includes.
+  package mutating func catalog(listing archived: [ListedErasure]) -> RestoredCatalog {
+    let included = Set(
+      (choice.snapshot.entries[CatalogSnapshot.erasureKeysBucket] ?? []).map(\.key))
+    let listed = archived.filter { included.contains($0.key) }.map { ($0.key, $0.encoded) }
+    store([ErasureList.bucket: Dictionary(listed) { $1 }])
+    let shards = Dictionary(streams.values.flatMap(\.shards).map { ($0.id, $0) }) { $1 }
+    let catalog = RestoredCatalog(seed.entries, tails: shards.mapValues(\.tail)) { id, time in
+      guard let shard = shards[id], let last = shard.lastObject else { return shards[id]?.tail }
+      return last.lastTime <= time ? shard.tail : nil
+    }
+    catalog.hasQueryState = false
+    return catalog
+  }
+
+  /// - Parameter changes: New values by bucket and key.
+  package mutating func store(_ changes: [String: [String: [UInt8]]]) {
+    for (bucket, values) in changes {
+      var all = records(in: bucket)
+      for (key, value) in values {
+        all[key] = MetaRecord(key: key, value: value, revision: all[key]?.revision ?? Revision(1))
+      }
+      seed.entries[bucket] = Array(all.values)
+    }
   }
 
   private mutating func restoreShards(from bucket: BucketReader, includesDeleted: Bool) async throws
@@ -117,7 +146,7 @@ package struct RestorePlan {
         continue
       }
       var stream = StoredStream(
-        name: "recovered-\(entry?.stream.prefix(64) ?? "shard")-\(id)",
+        name: "\(ErasureReplay.recoveredPrefix)\(entry?.stream.prefix(64) ?? "shard")-\(id)",
         spec: StreamSpec(retention: Retention(age: nil, bytes: nil)),
         createdAt: choice.snapshot.time, shards: [id])
       stream.erasures = erasures[id] ?? (mayHavePlaceholders ? StreamErasures() : nil)

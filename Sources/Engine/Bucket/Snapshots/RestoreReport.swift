@@ -6,9 +6,11 @@ package struct RestoreReport {
   let plan: RestorePlan
   /// Nil for a dry run.
   let directory: String?
+  let erasures: ErasureReport
 
-  package init(plan: RestorePlan, directory: String?) {
+  package init(plan: RestorePlan, erasures: ErasureReport, directory: String?) {
     self.plan = plan
+    self.erasures = erasures
     self.directory = directory
   }
 
@@ -16,8 +18,7 @@ package struct RestoreReport {
   private static let warnings = [
     "Records that were appended after the snapshot and not uploaded are lost too. New records "
       + "reuse their offsets, and cursors beyond the restored records are rejected.",
-    "Changes after the snapshot are lost. Repeat any erasures, token revocations, deletions, trims "
-      + "and closes.",
+    "Changes after the snapshot are lost. Repeat any token revocations, deletions, trims and closes.",
     "Producer sequences, idempotency keys, inbox delivery IDs and Stream-Seq values are lost, so a "
       + "retried append is stored again.",
     "Subscriptions deliver all records from their restored offsets, including acknowledged ones. "
@@ -51,7 +52,7 @@ package struct RestoreReport {
         + "Its objects stay in \($0.prefix)"
     }
     lines += plan.effects.map { "\($0.kind) \($0.name): \($0.outcome.rawValue). \($0.detail)" }
-    lines += [""] + Self.warnings + ["", nextSteps, ""]
+    lines += ["", erasures.text, ""] + Self.warnings + ["", nextSteps, ""]
     return lines.joined(separator: "\n")
   }
 
@@ -98,6 +99,7 @@ package struct RestoreReport {
           .members(["prefix": .string($0.prefix), "records": Self.range($0.offsets)])
         }),
       "resources": .array(plan.effects.map(Self.effect)),
+      "erasures": erasures.value,
       "warnings": .array(Self.warnings.map(JSONValue.string)),
     ])
     return document.text() + "\n"

@@ -185,12 +185,4 @@ extension Engine {
     }
     return first?.id == cluster.node
   }
-
-  func catchUpIfClustered() async throws {
-    guard isClustered else { return }
-    let error: CatalogError? = await withCheckedContinuation { continuation in
-      catalog.catchUp(on: lanes[0]) { continuation.resume(returning: $0) }
-    }
-    if let error { throw error }
-  }
 }

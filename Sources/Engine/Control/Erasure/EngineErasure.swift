@@ -63,7 +63,8 @@ extension Engine {
           finish(.success(receipt))
         }
       }
-      changeErasures(of: stream, on: executor, reply: stored) {
+      let listed = erasureList.recording(on: executor, then: stored)
+      changeErasures(of: stream, on: executor, reply: listed) {
         [time = catalog.time] erasures throws(CatalogError) in
         try erasures.add(keys, ends: ends, now: time.now, origin: origin)
       }

@@ -112,13 +112,14 @@ final class ErasureDriver {
       ShardScrub(engine: engine, shard: $0, erasures: erasures, target: task.target)
     }
     let store = executor.confine { (results: [ShardScrub.Progress]) in
-      // Progress that cannot be stored is found again in the next round.
-      engine.changeErasures(of: stream, on: executor, reply: { _ in finish() }) { erasures in
-        for (shard, result) in zip(shards, results) {
-          erasures.record(
-            shard: shard.index, scrubbedThrough: result.through,
-            waitingFor: result.failure?.description,
-            now: time.now)
+      engine.erasureList.secure(stream, on: executor) { unlisted in
+        // Progress that cannot be stored is found again in the next round.
+        engine.changeErasures(of: stream, on: executor, reply: { _ in finish() }) { erasures in
+          for (shard, result) in zip(shards, results) {
+            erasures.record(
+              shard: shard.index, scrubbedThrough: unlisted == nil ? result.through : 0,
+              waitingFor: result.failure?.description ?? unlisted, now: time.now)
+          }
         }
       }
     }

@@ -2,7 +2,10 @@
 import Wire
 
 extension Migration {
-  package static let buckets = CatalogContents.buckets + [TierEntry.bucket, ExpiryLosses.bucket]
+  package static let buckets =
+    CatalogContents.buckets + [
+      TierEntry.bucket, ExpiryLosses.bucket, ErasureList.bucket, ErasureList.idBucket,
+    ]
 
   enum Claim {
     case begun(MigrationMark)

@@ -6,7 +6,7 @@ package struct StoredStream: DirectoryDocument {
 
   package var name: String
   package var spec: StreamSpec
-  var createdAt: Timestamp
+  package var createdAt: Timestamp
   package var shards: [ShardID]
   package var restores = RestoreHistory()
   /// The view whose changes the stream holds.
@@ -30,6 +30,7 @@ package struct StoredStream: DirectoryDocument {
     var features = (view?.features ?? []).union(spec.lifecycle.features)
     if spec.tier != nil { features.insert(.tiering) }
     if erasures != nil { features.insert(.erasure) }
+    if erasures?.hasRenumberedErasure == true { features.insert(.stateErasure) }
     if table != nil { features.insert(.tables) }
     return features
   }

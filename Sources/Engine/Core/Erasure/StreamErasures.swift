@@ -138,7 +138,7 @@ package struct StreamErasures: Sendable, Equatable {
     precondition(pending.allSatisfy { $0.ends.count == scrubbed.count }, "an erasure omits a shard")
   }
 
-  private static func salt(of id: UInt64) -> [UInt8] { Array(String(id).utf8) }
+  package static func salt(of id: UInt64) -> [UInt8] { Array(String(id).utf8) }
 
   /// Returns the mask of the pending erasures up to `id`, or nil if they cannot match a record of the shard.
   package func mask(ofShard index: Int, through id: UInt64 = .max) -> ErasureMask? {
@@ -217,6 +217,51 @@ package struct StreamErasures: Sendable, Equatable {
   }
 }
 
+// MARK: - Erasures from an erasure list
+
+extension StreamErasures.Pending {
+  package init(listedID id: UInt64, requestedAt: Timestamp, keys: [ErasedKey], ends: [Offset]) {
+    let summary = ErasureSummary(id: id, requestedAt: requestedAt, keyCount: keys.count)
+    self.init(summary: summary, keys: keys, ends: ends)
+  }
+
+  /// The ID that the keys are salted with. It differs from the erasure's own ID only after `adopt`.
+  package var listedID: UInt64 {
+    keys.first.flatMap { UInt64(String(decoding: $0.salt, as: UTF8.self)) } ?? summary.id
+  }
+}
+
+extension StreamErasures {
+  /// Whether a pending erasure has a salt other than its ID, with which an earlier release would match no record.
+  var hasRenumberedErasure: Bool { pending.contains { $0.listedID != $0.summary.id } }
+
+  /// Adds erasures that were made in another copy of the stream. One that is older than the latest erasure here gets a
+  /// new ID. A restore must hide all records at once, so only memory and the size of a NATS message limit the keys.
+  /// - Returns: How many of `erasures`, counted from the first, are now pending.
+  package mutating func adopt(_ erasures: [Pending], isCluster: Bool) -> Int {
+    defer { if Invariants.isEnabled { checkInvariants() } }
+    var keyCount = pendingKeys
+    var bytes = Self.encode(pending).readableBytes + pending.reduce(0) { $0 + $1.detailBytesMax }
+    let earlier = Dictionary(grouping: pending, by: \.listedID)
+    for (index, erasure) in erasures.enumerated() {
+      let isPending = earlier[erasure.listedID]?.contains { other in
+        other.keys == erasure.keys && zip(other.ends, erasure.ends).allSatisfy { $0 >= $1 }
+      }
+      if isPending == true { continue }
+      var added = erasure
+      if added.summary.id <= generation { added.summary.id = generation + 2 }
+      keyCount += added.keys.count
+      bytes += Self.encode([added]).readableBytes + added.detailBytesMax
+      guard keyCount * added.ends.count <= 4 * Self.maskEntriesMax,
+        bytes <= Self.pendingBytesMax * (isCluster ? 1 : 32)
+      else { return index }
+      if pending.isEmpty { scrubbed = added.ends.map { _ in 0 } }
+      pending.append(added)
+    }
+    return erasures.count
+  }
+}
+
 // MARK: - Stored form
 
 extension StreamErasures.Pending {
@@ -225,6 +270,7 @@ extension StreamErasures.Pending {
     var members = JSONObject()
     members["kept_deletes"] = keptDeletes.map { .array($0.map { .integer(Int64($0.rawValue)) }) }
     if !origins.isEmpty { members["origins"] = .array(origins.map(\.value)) }
+    if listedID != summary.id { members["listed_id"] = .integer(Int64(listedID)) }
     if !summary.missedBy.isEmpty {
       members["missed_by"] = .array(summary.missedBy.map(JSONValue.string))
     }
@@ -232,7 +278,8 @@ extension StreamErasures.Pending {
   }
 
   fileprivate var detailBytesMax: Int {
-    (keptDeletes.map { 40 + 12 * $0.count } ?? 0) + 60 * origins.count
+    let renumbered = listedID == summary.id ? 0 : 50
+    return (keptDeletes.map { 40 + 12 * $0.count } ?? 0) + 60 * origins.count + renumbered
   }
 }
 
@@ -298,6 +345,12 @@ extension StreamErasures {
       let stored = details[String(id)]
       pending[index].summary.missedBy = missedBy(id)
       pending[index].origins = stored?["origins"]?.asArray?.compactMap(ErasureOrigin.init) ?? []
+      if let listed = stored?["listed_id"]?.asInteger {
+        let salt = Self.salt(of: UInt64(clamping: listed))
+        pending[index].keys = decoded[index].keys.map {
+          ErasedKey(hash: $0.hash, salt: salt, digest: $0.digest)
+        }
+      }
       guard let kept = stored?["kept_deletes"] else { continue }
       guard let offsets = kept.unsignedIntegers, offsets.count == shardCount else {
         throw reader.damage("erasures.details")

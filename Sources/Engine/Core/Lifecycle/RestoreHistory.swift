@@ -34,6 +34,8 @@ public struct RestoreHistory: Sendable, Equatable {
 
   package var latestID: UInt64? { restores.last?.id }
 
+  package func contains(_ id: UInt64) -> Bool { restores.contains { $0.id == id } }
+
   /// Returns the tails at the first restore after the one with `id`, or at the first of all if `id` is unknown.
   package func tails(after id: UInt64) -> [Offset]? {
     restores.dropFirst(restores.firstIndex { $0.id == id }.map { $0 + 1 } ?? 0).first?.tails

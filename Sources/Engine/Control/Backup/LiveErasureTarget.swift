@@ -1,0 +1,96 @@
+// Applies an erasure list to a running store.
+import Synchronization
+import Wire
+
+extension Engine {
+  /// On return, every node hides the records of the applied erasures.
+  package func replayErasures(archived: [ListedErasure] = [], exported: ExportedErasures? = nil)
+    async throws -> ErasureReplay
+  {
+    try await catchUpIfClustered()
+    return try await ErasureReplay(archived, exported, to: LiveErasureTarget(engine: self))
+  }
+}
+
+private struct LiveErasureTarget: ErasureTarget {
+  /// The entries that are written at once share a sync.
+  private static let writesAtOnce = 64
+
+  let engine: Engine
+  private var executor: any Executor { engine.lanes[0] }
+
+  func records(in bucket: String) async throws -> [MetaRecord] {
+    try await engine.erasureList.records(in: bucket)
+  }
+
+  func stream(named name: String) -> StoredStream? { engine.stream(named: name)?.document }
+
+  func streams(prefix: String) -> [StoredStream] {
+    engine.streams(prefix: prefix, after: nil, limit: .max).map(\.document)
+  }
+
+  func readers() -> [ErasureReplay.Reader] {
+    engine.allQueries.map { ErasureReplay.Reader($0.kind, $0.name, $0.spec) }
+  }
+
+  private func live(_ stream: StoredStream) throws -> Stream {
+    guard let live = engine.catalog.stream(named: stream.name, incarnation: stream.incarnation)
+    else { throw CatalogError.failed("the stream \(stream.name) was deleted", applied: .maybe) }
+    return live
+  }
+
+  private func wait<Value: Sendable>(_ start: (@escaping @Sendable (Value) -> Void) -> Void) async
+    -> Value
+  {
+    await withCheckedContinuation { continuation in start { continuation.resume(returning: $0) } }
+  }
+
+  func tails(of stream: StoredStream) async throws -> [Offset] {
+    let shards = try live(stream).shards
+    let error: AppendError? = await wait { engine.refresh(shards, on: executor, then: $0) }
+    if let error { throw error }
+    return shards.map(\.tail)
+  }
+
+  func offset(after time: Timestamp, in stream: StoredStream, shard index: Int) async throws
+    -> Offset?
+  {
+    let shard = try live(stream).shards[index]
+    let found: Result<Offset, LogError> = await wait {
+      engine.find(time + Duration.milliseconds(1), in: shard, on: executor, reply: $0)
+    }
+    return try found.get()
+  }
+
+  func add(_ erasures: [StreamErasures.Pending], to stream: StoredStream) async throws -> Int {
+    let (current, isCluster, count) = (try live(stream), engine.isClustered, AdoptedCount())
+    let stored: Result<Stream, CatalogError> = await wait { reply in
+      engine.changeErasures(of: current, on: executor, reply: reply) { stored in
+        count.value.store(stored.adopt(erasures, isCluster: isCluster), ordering: .releasing)
+      }
+    }
+    let changed = try stored.get()
+    let confirmed: Result<Void, ErasureConfirmation.Failure> = await wait {
+      ErasureConfirmation(engine, on: executor).request(for: changed, reply: $0)
+    }
+    try confirmed.get()
+    return count.value.load(ordering: .acquiring)
+  }
+
+  func list(_ erasures: [ListedErasure]) async throws {
+    for start in stride(from: 0, to: erasures.count, by: Self.writesAtOnce) {
+      let batch = erasures[start...].prefix(Self.writesAtOnce)
+      let errors: [MetaError?] = await wait { reply in
+        let all = JoinAll<MetaError?>(batch.count, then: reply)
+        for (index, erasure) in batch.enumerated() {
+          engine.erasureList.put(erasure, on: executor) { all.finish(index, $0) }
+        }
+      }
+      if let error = errors.compactMap({ $0 }).first { throw error }
+    }
+  }
+}
+
+private final class AdoptedCount: Sendable {
+  let value = Atomic(0)
+}
