@@ -78,14 +78,7 @@ final class Server: Sendable {
       store, tier, configuration, cluster: cluster?.engineConfiguration, filters: sql.filters,
       lanes: lanes, clock: clock, logger: logger)
     try await Self.checkOrigin(of: store, engine, configuration, on: lanes[0], logger)
-    let isFirstStart = tier?.retention.isPending == true
-    await tier?.attach(engine)
-    let erasureList = ErasureListKeeper(
-      engine, archive: tier?.erasures, age: configuration.erasureListAge, logger: logger)
-    // Other starts must not depend on the bucket, and `attach` has already waited for an unreachable one.
-    let isReachable = tier?.retention.isPending == false
-    let needsBucket = isFirstStart && (configuration.rehearse || isReachable)
-    await erasureList.prepare(bucketWait: .seconds(needsBucket ? 10 : 2))
+    let erasureList = await Self.attach(tier, to: engine, configuration, logger)
     let queries = Queries(engine: engine, runner: sql.continuous, clock: clock) {
       logger.warning("\($0)")
     }
@@ -123,6 +116,20 @@ final class Server: Sendable {
     gateway.setStarting(false)
     try await cluster?.join(engine, queries, port: http.port, superseded: superseded)
     erasureList.start()
+  }
+
+  /// Gives a restored store the retention settings and the erasures of its former store.
+  private static func attach(
+    _ tier: OpenedTier?, to engine: Engine, _ configuration: Configuration, _ logger: Logger
+  ) async -> ErasureListKeeper {
+    let isFirstStart = tier?.retention.isPending == true
+    await tier?.attach(engine)
+    let keeper = ErasureListKeeper(
+      engine, archive: tier?.erasures, age: configuration.erasureListAge, logger: logger)
+    // Other starts must not depend on the bucket, and `attach` has already waited for an unreachable one.
+    let needsBucket = isFirstStart && (configuration.rehearse || tier?.retention.isPending == false)
+    await keeper.prepare(bucketWait: .seconds(needsBucket ? 10 : 2))
+    return keeper
   }
 
   private static func listen(

@@ -25,7 +25,7 @@ public struct EngineSettings: Sendable {
   package var filters: (any FilterEvaluator)?
   /// How long an erasure waits for others to join its batch before its records are removed from storage.
   package var eraseInterval = Duration.seconds(3600)
-  /// Copies the entry of the erasure list that has this key to the bucket. Replies with the reason for a failure, or nil.
+  /// Copies the erasure list's entry with this key to the bucket. Replies with the reason for a failure, or nil.
   package var uploadErasure: (@Sendable (String, @escaping @Sendable (String?) -> Void) -> Void)?
   /// Turns off retention and expiry, which would empty an old backup before it could be read.
   package var keepsExpiredData = false

@@ -82,7 +82,7 @@ struct RestoredErasures {
     guard replay.excess == 0 else {
       let remedy =
         catalog.isForCluster
-        ? "Restore with --data, let a server complete the erasures, and then run `millrace migrate`."
+        ? "Restore with --data, let a server complete the erasures, and run `millrace migrate`."
         : "Restore without the list, and repeat `millrace erasures apply FILE` until it succeeds, "
           + "before you let clients in."
       throw Failure(

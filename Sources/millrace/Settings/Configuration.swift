@@ -275,7 +275,7 @@ struct Configuration: Sendable, Equatable {
   @Declared(
     .duration(
       "erasure-list-age",
-      "How long an erasure stays in the list that restores apply. Must exceed the age of your backups.",
+      "How long restores can repeat an erasure. Must exceed the age of your oldest backup.",
       \.erasureListAge, in: .seconds(1) ... .seconds(36_500 * 86_400)))
   var erasureListAge: Duration = .seconds(400 * 86_400)
   @Declared(.choice("log-level", "Minimum level of log messages.", \.logLevel))

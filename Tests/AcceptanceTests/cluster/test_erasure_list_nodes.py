@@ -8,7 +8,6 @@ from support.backups import take
 from support.bucket_restore import erase, values
 from support.data_files import tool
 from support.query_api import append
-from test_online_backup import start_nodes
 
 LIST = "/v1/erasure-list"
 
@@ -32,7 +31,8 @@ def test_a_restored_cluster_applies_the_list_before_it_starts_and_while_it_runs(
             "restore", archive, "--to", cluster.store, "--store-replicas", 1, "--scratch", tmp_path,
             "--erasure-list", exported)
         assert done.returncode == 0 and "Applied 1 later erasure" in done.stdout, done
-        start_nodes(cluster)
+        assert tool("member", "keys", "generate", "--key-file", cluster.key).returncode == 0
+        cluster.wait_ready([node.start() for node in cluster.nodes], 60)
         nodes = [Node(node) for node in cluster.nodes]
         assert values(nodes[0], "s") == [{"k": "c"}, {"k": "d"}]
         append(nodes[1], "s", [{"k": "c", "is_new": True}], key="k")

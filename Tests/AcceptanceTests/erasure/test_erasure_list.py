@@ -38,7 +38,7 @@ def succeed(*arguments):
 
 
 def export(server, path):
-    succeed("erasures", "export", path, "--server", server.url)
+    succeed("erasures", "export", path, "--url", server.url)
     return path
 
 
@@ -110,7 +110,7 @@ class History:
         if not is_at_once and not self.bucket:
             # These reuse the offsets of erased records, and give the stream a later erasure than the listed ones.
             self.run("append", "erase", "append", check=False)
-            succeed("erasures", "apply", exported, "--server", self.server.url)
+            succeed("erasures", "apply", exported, "--url", self.server.url)
         assert self.server.request("POST", LIST, json.loads(exported.read_text())).json["applied"] == 0
 
     def restart(self):

@@ -24,8 +24,8 @@ package final class ErasureListKeeper: Sendable {
     needsReplay = Atomic(archive?.owner.identity.predecessors.isEmpty == false)
   }
 
-  /// Call this before the server listens. A cluster applies the erasures only after `start`, because it needs the owners
-  /// of the shards.
+  /// Call this before the server listens. A cluster applies the erasures only after `start`, because it needs the
+  /// owners of the shards.
   /// - Parameter bucketWait: How long to wait for the listing of the bucket.
   package func prepare(bucketWait: Duration) async {
     var random = SystemRandomNumberGenerator()
@@ -57,8 +57,16 @@ package final class ErasureListKeeper: Sendable {
           logger.warning("the erasure list cannot be applied or updated yet: \(error)")
         }
       }
-      try? await Task.sleep(
-        for: failures == 0 ? min(Self.interval, age) : Self.backoff.delay(afterFailures: failures))
+      let retry = Self.backoff.delay(afterFailures: max(1, failures))
+      await sleep(failures == 0 ? min(Self.interval, age) : retry)
+    }
+  }
+
+  /// The continuation is unchecked, because a lane that stops drops its timers.
+  private func sleep(_ delay: Duration) async {
+    guard !engine.hasStopped else { return }
+    await withUnsafeContinuation { (continuation: UnsafeContinuation<Void, Never>) in
+      _ = engine.lanes[0].schedule(after: delay) { continuation.resume() }
     }
   }
 

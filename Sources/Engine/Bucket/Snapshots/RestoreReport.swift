@@ -18,7 +18,8 @@ package struct RestoreReport {
   private static let warnings = [
     "Records that were appended after the snapshot and not uploaded are lost too. New records "
       + "reuse their offsets, and cursors beyond the restored records are rejected.",
-    "Changes after the snapshot are lost. Repeat any token revocations, deletions, trims and closes.",
+    "Changes after the snapshot are lost. Repeat any token revocations, deletions, trims and "
+      + "closes.",
     "Producer sequences, idempotency keys, inbox delivery IDs and Stream-Seq values are lost, so a "
       + "retried append is stored again.",
     "Subscriptions deliver all records from their restored offsets, including acknowledged ones. "

@@ -54,7 +54,7 @@ package final class ErasureList: Sendable {
   ) {
     let next = (stream.erasures?.pending ?? []).enumerated().dropFirst(start).first { _, erasure in
       let key = ListedErasure.key(id: erasure.listedID, name: stream.name, keys: erasure.keys)
-      return !secured.withLock { $0.contains(key) }
+      return !erasure.isReplayed && !secured.withLock { $0.contains(key) }
     }
     guard let next else { return reply(nil) }
     let (erasure, following) = (ListedErasure(next.element, of: stream), next.offset + 1)

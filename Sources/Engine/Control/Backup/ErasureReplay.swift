@@ -142,8 +142,9 @@ package struct ErasureReplay: Sendable {
       let shared = isOnSameBranch ? min(diverged[shard], tail) : .zero
       if isOnSameBranch, erasure.ends[shard] < shared {
         ends.append(erasure.ends[shard])
-      } else if shared == tail {
-        ends.append(tail)
+      } else if shared == tail || stream.view != nil {
+        // The later changes of a view must still add up to its rows.
+        ends.append(shared)
       } else {
         let later = try await target.offset(after: erasure.requestedAt, in: stream, shard: shard)
         ends.append(min(max(shared, later ?? shared), tail))

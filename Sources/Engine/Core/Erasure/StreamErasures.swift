@@ -51,6 +51,8 @@ package struct StreamErasures: Sendable, Equatable {
     package var keptDeletes: [Offset]?
     /// The cascades that include this erasure.
     package var origins: [ErasureOrigin] = []
+    /// Whether the erasure comes from an erasure list, which therefore needs no entry for it.
+    package var isReplayed = false
   }
 
   /// The reason that one shard has not finished.
@@ -222,7 +224,7 @@ package struct StreamErasures: Sendable, Equatable {
 extension StreamErasures.Pending {
   package init(listedID id: UInt64, requestedAt: Timestamp, keys: [ErasedKey], ends: [Offset]) {
     let summary = ErasureSummary(id: id, requestedAt: requestedAt, keyCount: keys.count)
-    self.init(summary: summary, keys: keys, ends: ends)
+    self.init(summary: summary, keys: keys, ends: ends, isReplayed: true)
   }
 
   /// The ID that the keys are salted with. It differs from the erasure's own ID only after `adopt`.
@@ -270,7 +272,7 @@ extension StreamErasures.Pending {
     var members = JSONObject()
     members["kept_deletes"] = keptDeletes.map { .array($0.map { .integer(Int64($0.rawValue)) }) }
     if !origins.isEmpty { members["origins"] = .array(origins.map(\.value)) }
-    if listedID != summary.id { members["listed_id"] = .integer(Int64(listedID)) }
+    if isReplayed { members["listed_id"] = .integer(Int64(listedID)) }
     if !summary.missedBy.isEmpty {
       members["missed_by"] = .array(summary.missedBy.map(JSONValue.string))
     }
@@ -278,8 +280,7 @@ extension StreamErasures.Pending {
   }
 
   fileprivate var detailBytesMax: Int {
-    let renumbered = listedID == summary.id ? 0 : 50
-    return (keptDeletes.map { 40 + 12 * $0.count } ?? 0) + 60 * origins.count + renumbered
+    (keptDeletes.map { 40 + 12 * $0.count } ?? 0) + 60 * origins.count + (isReplayed ? 50 : 0)
   }
 }
 
@@ -347,6 +348,7 @@ extension StreamErasures {
       pending[index].origins = stored?["origins"]?.asArray?.compactMap(ErasureOrigin.init) ?? []
       if let listed = stored?["listed_id"]?.asInteger {
         let salt = Self.salt(of: UInt64(clamping: listed))
+        pending[index].isReplayed = true
         pending[index].keys = decoded[index].keys.map {
           ErasedKey(hash: $0.hash, salt: salt, digest: $0.digest)
         }
