@@ -5723,6 +5723,7 @@ components:
     ErasureList:
       type: object
       required: [format, list_id, exported_at, erasures]
+      additionalProperties: true
       properties:
         format: { description: "The version of the format, which is 1.", type: integer }
         list_id: { description: The ID that a store shares with its backups., type: [string, "null"] }
@@ -5735,6 +5736,7 @@ components:
       description: The checksum covers the exact text of every field, so pass the entry on unchanged.
       type: object
       required: [type, name, incarnation, created_at, restore, id, requested_at, ends, hashes, checksum]
+      additionalProperties: true
       properties:
         type: { description: "The type of the resource, such as `stream`.", type: string }
         name: { description: The name of the resource., type: string }
