@@ -78,7 +78,7 @@ final class Server: Sendable {
       store, tier, configuration, cluster: cluster?.engineConfiguration, filters: sql.filters,
       lanes: lanes, clock: clock, logger: logger)
     try await Self.checkOrigin(of: store, engine, configuration, on: lanes[0], logger)
-    await tier?.attach(engine)
+    let erasureList = await Self.attach(tier, to: engine, configuration, logger)
     let queries = Queries(engine: engine, runner: sql.continuous, clock: clock) {
       logger.warning("\($0)")
     }
@@ -116,6 +116,21 @@ final class Server: Sendable {
     gateway.startCleaningJournals()
     gateway.setStarting(false)
     try await cluster?.join(engine, queries, port: http.port, superseded: superseded)
+    erasureList.start()
+  }
+
+  /// Gives a restored store the retention settings and the erasures of its former store.
+  private static func attach(
+    _ tier: OpenedTier?, to engine: Engine, _ configuration: Configuration, _ logger: Logger
+  ) async -> ErasureListKeeper {
+    let isFirstStart = tier?.retention.isPending == true
+    await tier?.attach(engine)
+    let keeper = ErasureListKeeper(
+      engine, archive: tier?.erasures, age: configuration.erasureListAge, logger: logger)
+    // Other starts must not depend on the bucket, and `attach` has already waited for an unreachable one.
+    let needsBucket = isFirstStart && (configuration.rehearse || tier?.retention.isPending == false)
+    await keeper.prepare(bucketWait: .seconds(needsBucket ? 10 : 2))
+    return keeper
   }
 
   private static func listen(
@@ -200,6 +215,9 @@ final class Server: Sendable {
     var settings = configuration.engine(logger)
     settings.filters = filters
     if let retention = tier?.retention { settings.keepsExpiredTiers = { retention.isPending } }
+    if let archive = tier?.erasures, !configuration.rehearse {
+      settings.uploadErasure = { archive.upload($0, reply: $1) }
+    }
     let catalog = try await store.preparedCatalog(
       isRehearsal: configuration.rehearse, on: lanes[0], logger)
     let opened = await withCheckedContinuation { continuation in

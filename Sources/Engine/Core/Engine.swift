@@ -27,6 +27,8 @@ public struct EngineSettings: Sendable {
   package var eraseInterval = Duration.seconds(3600)
   /// The longest time for which an erasure keeps a delete record that a reader has not received.
   package var eraseReaderTimeout = Duration.seconds(86_400)
+  /// Copies the erasure list's entry with this key to the bucket. Replies with the reason for a failure, or nil.
+  package var uploadErasure: (@Sendable (String, @escaping @Sendable (String?) -> Void) -> Void)?
   /// Turns off retention and expiry, which would empty an old backup before it could be read.
   package var keepsExpiredData = false
   /// Suspends retention and expiry for tiered streams only, for as long as it returns true.

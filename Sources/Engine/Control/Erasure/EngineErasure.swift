@@ -62,7 +62,8 @@ extension Engine {
               readersBehind: kept.map(positions.readers) ?? [])
             confirm(receipt, keyCount: keys.count, on: executor, reply: finish)
           }
-          changeErasures(of: stream, on: executor, reply: stored) {
+          let listed = erasureList.recording(on: executor, then: stored)
+          changeErasures(of: stream, on: executor, reply: listed) {
             [time = catalog.time] erasures throws(CatalogError) in
             try erasures.add(keys, ends: ends, now: time.now, keptDeletes: kept, origin: origin)
           }

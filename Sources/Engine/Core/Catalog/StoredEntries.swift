@@ -6,7 +6,7 @@ package struct StoredStream: DirectoryDocument {
 
   package var name: String
   package var spec: StreamSpec
-  var createdAt: Timestamp
+  package var createdAt: Timestamp
   package var shards: [ShardID]
   package var restores = RestoreHistory()
   /// The view whose changes the stream holds.
@@ -31,6 +31,7 @@ package struct StoredStream: DirectoryDocument {
     if erasures?.openCascades.ids.isEmpty == false { features.insert(.stateErasure) }
     if spec.tier != nil { features.insert(.tiering) }
     if erasures != nil { features.insert(.erasure) }
+    if erasures?.hasRenumberedErasure == true { features.insert(.stateErasure) }
     if table != nil { features.insert(.tables) }
     return features
   }
