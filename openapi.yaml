@@ -5658,14 +5658,17 @@ components:
         id: { $ref: "#/components/schemas/UInt64" }
         state:
           description: >-
-            The records are unreadable in both states. `done` means that their bytes are removed too. In a cluster, NATS
-            has then purged them, but keeps them in its files until it compacts those.
+            The records are unreadable in both states. `done` means that their bytes are removed too, unless
+            `warning` says otherwise.
           anyOf: [{ enum: [removing, done] }, { type: string }]
         key_count: { type: integer, minimum: 1 }
         requested_at: { $ref: "#/components/schemas/Time" }
         completed_at:
           anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
         waiting_for: { description: Why the removal is not done yet., type: array, items: { type: string } }
+        warning:
+          description: Present while some node of a cluster runs an earlier version, so that bytes can remain in the files of NATS.
+          type: string
     PossibleCopy:
       type: object
       required: [type, next_step]

@@ -78,6 +78,10 @@ public struct Counts: Sendable, CustomStringConvertible {
   public var evictions = 0
   /// Changes of tier entries that committed merged objects.
   public var merges = 0
+  /// Removals that a store reported as done, relocations that were committed, and retired pools that were deleted.
+  public var logRemovals = 0
+  public var relocations = 0
+  public var poolsDeleted = 0
   public init() {}
 
   public var description: String {
@@ -105,6 +109,9 @@ public struct Counts: Sendable, CustomStringConvertible {
         + "\(responsesLost) responses lost, "
         + "\(moves) shard move notifications"
     }
+    if relocations > 0 {
+      text += "; \(logRemovals) removals, \(relocations) relocations, \(poolsDeleted) pools deleted"
+    }
     if objectsStored > 0 {
       text += "; \(objectsStored) objects stored, \(objectReads) read, \(objectsDeleted) deleted"
       text += "; \(uploads) uploads committed, \(evictions) evictions, \(merges) merges"
@@ -120,7 +127,7 @@ public struct Counts: Sendable, CustomStringConvertible {
       \.closed, \.attempts, \.deadLetters, \.seeks, \.replays, \.statusChecks, \.runs, \.committed,
       \.corruptOpened, \.corruptRejected, \.drains, \.pauses, \.cuts, \.responsesLost,
       \.moves, \.queried, \.objectsStored, \.objectReads, \.objectsDeleted, \.uploads, \.evictions,
-      \.merges,
+      \.merges, \.logRemovals, \.relocations, \.poolsDeleted,
     ] { sum[keyPath: part] += other[keyPath: part] }
   }
 }

@@ -12,6 +12,7 @@ struct Main {
   private var trials = 0
   private var isCluster = false
   private var isPools = false
+  private var isRelocations = false
   private var isOwners = false
   private var isTiered = false
   private var bug: String?
@@ -41,6 +42,7 @@ struct Main {
       case "--damage": trials = value(argument) { Int($0) }
       case "--cluster": isCluster = true
       case "--pools": isPools = true
+      case "--relocations": (isPools, isRelocations) = (true, true)
       case "--owners": isOwners = true
       case "--tiered": isTiered = true
       case "--bug": bug = value(argument) { $0 }
@@ -82,8 +84,13 @@ struct Main {
   }
 
   private func playPools(_ seed: UInt64) -> Outcome {
-    PoolSimulation(seed: seed, trace: Trace(echoes: isVerbose), bug: planted()).run(
-      steps: steps ?? PoolSimulation.stepsDefault)
+    let trace = Trace(echoes: isVerbose)
+    guard isRelocations else {
+      return PoolSimulation(seed: seed, trace: trace, bug: planted())
+        .run(steps: steps ?? PoolSimulation.stepsDefault)
+    }
+    return PoolSimulation(relocationsWith: seed, trace: trace, bug: planted())
+      .run(steps: steps ?? PoolSimulation.relocationStepsDefault)
   }
 
   private func playOwners(_ seed: UInt64) -> Outcome {
@@ -101,10 +108,11 @@ struct Main {
     print("millrace-sim: \(message)")
     print("usage: millrace-sim [--seed N] [--seeds COUNT] [--turns N] [--verbose]")
     print("                    [--damage TRIALS | --tiered] [--bug NAME]")
-    print("                    [--cluster | --pools | --owners]")
+    print("                    [--cluster | --pools | --relocations | --owners]")
     print("bugs: \(PlantedBug.allCases.map(\.rawValue).joined(separator: ", "))")
     print("of a cluster: \(ClusterBug.allCases.map(\.rawValue).joined(separator: ", "))")
     print("of pools: \(PoolBug.allCases.map(\.rawValue).joined(separator: ", "))")
+    print("of relocations: \(RelocationBug.allCases.map(\.rawValue).joined(separator: ", "))")
     print("of owners: \(OwnershipBug.allCases.map(\.rawValue).joined(separator: ", "))")
     exit(2)
   }

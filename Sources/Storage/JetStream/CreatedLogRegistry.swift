@@ -1,4 +1,4 @@
-// Records where each shard's log was created, so that all nodes agree and a lost log is not recreated empty.
+// Records where each shard's first log was created, so that all nodes agree and a lost log is not recreated empty.
 //
 // An entry is written before the log's first record is acknowledged, never changes, and is removed with the log.
 import NIOCore
@@ -55,6 +55,10 @@ struct CreatedLogRegistry {
 
   func add(_ pool: PoolID, run: UInt64, reply: @escaping LogCallback<Void>) {
     add(Self.subject(pool), "", run: run) { reply($0.map { _ in }) }
+  }
+
+  func remove(_ pool: PoolID, reply: @escaping LogCallback<Void>) {
+    logs.purgeAll(Self.log, subject: Self.subject(pool), on: executor, reply: reply)
   }
 
   func pools(reply: @escaping LogCallback<[PoolID]>) {

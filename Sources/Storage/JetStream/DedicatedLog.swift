@@ -20,12 +20,15 @@ protocol ShardMessages {
 
 struct DedicatedLog: ShardMessages, Sendable {
   private let names: ShardLogNames
+  /// The subjects to report, if they differ from the stored ones.
+  private let originalNames: ShardLogNames?
   private let context: LogContext
   /// The number of messages that the shard wrote to a pool before this log's first one.
   var base: UInt64 = 0
 
-  init(_ shard: ShardID, _ context: LogContext) {
-    names = ShardLogNames(shard)
+  init(_ log: ShardLogID, _ context: LogContext) {
+    names = ShardLogNames(log)
+    originalNames = log.number == 0 ? nil : ShardLogNames(log.shard)
     self.context = context
   }
 
@@ -74,6 +77,10 @@ struct DedicatedLog: ShardMessages, Sendable {
   private func renumbered(_ message: LoggedMessage) -> LoggedMessage {
     var message = message
     message.sequence += base
+    if let originalNames {
+      let isSnapshot = message.subject == names.snapshots
+      message.subject = isSnapshot ? originalNames.snapshots : originalNames.frames
+    }
     return message
   }
 
@@ -101,12 +108,13 @@ final class LogContext: Sendable {
   let time: any TimeSource
   let pools: PoolDirectory
   let purges: Confined<PurgeQueue>
+  let relocations: Relocations
 
   init(
     _ logs: any ReplicatedLogs, _ options: JetStreamOptions, _ pools: PoolDirectory,
-    time: any TimeSource,
-    on executor: any Executor
+    _ relocations: Relocations, time: any TimeSource, on executor: any Executor
   ) {
+    self.relocations = relocations
     self.logs = logs
     self.options = options
     self.executor = executor
@@ -116,4 +124,5 @@ final class LogContext: Sendable {
   }
 
   var registry: CreatedLogRegistry { CreatedLogRegistry(logs: logs, executor: executor) }
+  var relocated: RelocationRegistry { RelocationRegistry(context: self) }
 }

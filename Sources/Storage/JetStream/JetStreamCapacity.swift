@@ -111,6 +111,11 @@ public final class JetStreamCapacity: Sendable {
   /// True while records are rejected or soon will be, so that trimmed records should be purged without delay.
   package var isLow: Bool { state.withLock { Self.lowLimit($0, now) != nil } }
 
+  /// Whether `bytes` can be written without making storage low.
+  func hasRoom(for bytes: Int) -> Bool {
+    state.withLock { $0.budget.limits.allSatisfy { $0.headroom - bytes >= $0.reserve / 2 } }
+  }
+
   /// True once half of the reserve is used. No node admits records then.
   var isReserveLow: Bool {
     state.withLock { $0.budget.limits.contains { $0.free < $0.reserve / 2 } }

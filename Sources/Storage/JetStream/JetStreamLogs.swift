@@ -202,12 +202,12 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
       guard info["total"]?.asInteger ?? 0 <= subjects.count else {
         return reply(.failure(.refused("the log \(log.text) has too many subjects to list")))
       }
-      reply(
-        .success(
-          LogUsage(
-            bytes: Int(state["bytes"]?.asInteger ?? 0),
-            subjectCount: Int(state["num_subjects"]?.asInteger ?? 0),
-            subjects: subjects, lastSequence: UInt64(clamping: state["last_seq"]?.asInteger ?? 0))))
+      var usage = LogUsage(
+        bytes: Int(state["bytes"]?.asInteger ?? 0),
+        subjectCount: Int(state["num_subjects"]?.asInteger ?? 0),
+        subjects: subjects, lastSequence: UInt64(clamping: state["last_seq"]?.asInteger ?? 0))
+      usage.outdatedReplicas = ReplicaStatus.all(in: info).filter(\.isOutdated).map(\.server)
+      reply(.success(usage))
     }
   }
 

@@ -25,7 +25,10 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore {
     self.options = options
     var random = random
     let directory = PoolDirectory(options.pools)
-    let contexts = loops.map { LogContext(logs, options, directory, time: time, on: $0) }
+    let relocations = Relocations()
+    let contexts = loops.map {
+      LogContext(logs, options, directory, relocations, time: time, on: $0)
+    }
     self.loops = zip(contexts, readers).map { [counters] context, reader in
       let storeLoop = StoreLoop(
         context, reader: reader, loopCount: loops.count, random: Random(seed: random.next()),
@@ -124,17 +127,6 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore {
     }
   }
 
-  package func retainedFrom(_ shard: ShardID) -> Offset? {
-    loop(of: shard).value.shards[shard]?.writer?.state.keptOffset
-  }
-
-  package func scrub(
-    _ shard: ShardID, mask: ErasureMask, reply: @escaping @Sendable (ScrubOutcome) -> Void
-  ) {
-    let purge = ErasurePurge(id: shard, loop: loop(of: shard), reply: reply)
-    purge.loop.executor.execute { purge.start(before: mask.end) }
-  }
-
   public func remove(_ shard: ShardID) { loop(of: shard).value.remove(shard) }
 
   public func close(reply: @escaping @Sendable () -> Void) {
@@ -182,6 +174,49 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore {
     ]
   }
 
+  // MARK: Erasure
+
+  /// Call this before any shard is opened. Until then, erased records are only purged once they are trimmed.
+  package func startRelocations(_ policy: RelocationPolicy) {
+    pooled.context.relocations.start(policy)
+  }
+
+  package func retainedFrom(_ shard: ShardID) -> Offset? {
+    guard !pooled.context.relocations.isEnabled else { return nil }
+    return loop(of: shard).value.shards[shard]?.writer?.state.keptOffset
+  }
+
+  package func scrub(
+    _ shard: ShardID, mask: ErasureMask, reply: @escaping @Sendable (ScrubOutcome) -> Void
+  ) { run(.erase(mask), in: shard, reply: reply) }
+
+  package func removeTrimmed(
+    _ shard: ShardID, before end: Offset, reply: @escaping @Sendable (ScrubOutcome) -> Void
+  ) { run(.removeTrimmed(before: end), in: shard, reply: reply) }
+
+  /// Removes the messages of an open shard from a retired pool. The caller repeats the call until it is done.
+  /// *(shard's executor; replies there)*
+  package func evacuate(
+    _ shard: ShardID, from pool: PoolID, reply: @escaping @Sendable (ScrubOutcome) -> Void
+  ) { run(.leave(pool), in: shard, reply: reply) }
+
+  /// Deletes the retired pools that are empty, and replies on any executor with the shards in the others.
+  package func surveyRetiredPools(
+    reply: @escaping @Sendable ([(shard: ShardID, pool: PoolID)]) -> Void
+  ) {
+    let loop = loops[0]
+    loop.executor.execute {
+      PoolRetirement(loop.value.context, run: loop.value.random.next()).survey(reply: reply)
+    }
+  }
+
+  private func run(
+    _ goal: RelocationJob.Goal, in shard: ShardID, reply: @escaping RelocationJob.Reply
+  ) {
+    let loop = loop(of: shard)
+    loop.executor.execute { RelocationJob.run(goal, in: loop.value.shards[shard], reply: reply) }
+  }
+
   // MARK: Verification
 
   /// Like `hasLog`, but also true for a log that NATS has lost. *(shard's executor; replies there)*
@@ -199,8 +234,7 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore {
   ) {
     logs.names(prefix: ShardLogNames.prefix, on: executor) { result in
       guard case .success(let names) = result else { return reply(nil) }
-      let numbers = names.compactMap { UInt64($0.text.dropFirst(ShardLogNames.prefix.count)) }
-      reply(Set(numbers.map { ShardID($0) }))
+      reply(Set(names.compactMap { ShardLogID($0)?.shard }))
     }
   }
 
@@ -231,7 +265,7 @@ extension LogError {
 
 /// The shards of one event loop, and the state that they share.
 final class StoreLoop {
-  private let context: LogContext
+  let context: LogContext
   let logs: any ReplicatedLogs
   let options: JetStreamOptions
   let executor: any Executor
@@ -348,6 +382,8 @@ public struct JetStreamOptions: Sendable {
   public var lostAfter = Duration.seconds(20)
   /// The interval at which an idle owner checks whether it has been fenced.
   public var lookEvery = Duration.seconds(2)
+  /// The rate at which a node copies a shard to remove erased records. It searches four times as fast.
+  package var relocationBytesPerSecond = 8 << 20
   package var pools = PoolOptions()
   public init() {}
 }

@@ -73,6 +73,17 @@ package struct LogIndex: Equatable, Sendable {
     if kept > 0 { entries.removeFirst(kept) }
   }
 
+  /// Points the ranges to the messages of a copy. The first range may lose the part before `earliest`.
+  /// - Parameter starts: ascending. Includes the start of each later range.
+  mutating func renumber(_ starts: [(offset: Offset, sequence: UInt64)], earliest: Offset) {
+    for index in entries.indices {
+      let offset = max(entries[index].offset, earliest)
+      let start = starts[starts.partitionIndex { $0.offset > offset } - 1]
+      precondition(index == 0 || start.offset == offset, "no message starts at offset \(offset)")
+      (entries[index].offset, entries[index].sequence) = (start.offset, start.sequence)
+    }
+  }
+
   /// Returns the range that contains `offset`, which must not precede the first range.
   func range(containing offset: Offset) -> Entry {
     entries[entries.partitionIndex { $0.offset > offset } - 1]

@@ -11,10 +11,14 @@ package struct ShardLogNames: Sendable {
   /// The subject of state snapshots.
   package var snapshots: String
 
-  package init(_ shard: ShardID) {
-    log = ReplicatedLogName("\(Self.prefix)\(shard)")
-    frames = "shard.\(shard).log"
-    snapshots = "shard.\(shard).state"
+  /// The names of the shard's original log. `ShardMessages` reports these subjects for all of its logs.
+  package init(_ shard: ShardID) { self.init(ShardLogID(shard)) }
+
+  init(_ id: ShardLogID) {
+    let token = id.token
+    log = ReplicatedLogName(Self.prefix + token)
+    frames = "shard.\(token).log"
+    snapshots = "shard.\(token).state"
   }
 }
 

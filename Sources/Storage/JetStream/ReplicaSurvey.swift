@@ -89,6 +89,8 @@ struct ReplicaStatus {
   let server: String
   let isCurrent: Bool
   let isSilent: Bool
+  /// Whether the replica is behind or has missed two heartbeats. NATS reports it as current for longer.
+  let isOutdated: Bool
   /// The number of operations that the replica lacks.
   let lag: Int64
 
@@ -103,6 +105,7 @@ struct ReplicaStatus {
       return ReplicaStatus(
         server: server, isCurrent: isCurrent,
         isSilent: isSilent || replica["offline"]?.asBool == true,
+        isOutdated: !isCurrent || elapsed > Duration.milliseconds(2500).nanoseconds,
         lag: replica["lag"]?.asInteger ?? 0)
     }
   }

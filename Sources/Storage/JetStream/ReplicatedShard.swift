@@ -7,6 +7,7 @@ import Wire
 ///
 /// Invariants, in addition to the writer's:
 /// - A takeover runs only while the shard has no active writer and is not being released.
+/// - The writer's state describes the locator's log, and a relocation job exists only while the shard is writable.
 /// - No writer has an epoch above `epoch`, and a removed shard has no writer.
 final class ReplicatedShard {
   private struct Takeover {
@@ -14,6 +15,13 @@ final class ReplicatedShard {
     var client: any LogClient
     var start: Duration
     var reply: @Sendable (Result<ShardRecovery, LogError>) -> Void
+  }
+
+  /// A copy whose marker is being appended.
+  private struct PendingRelocation {
+    var relocation: Relocation
+    var target: any ShardMessages
+    var reply: @Sendable (Bool) -> Void
   }
 
   let id: ShardID
@@ -45,6 +53,14 @@ final class ReplicatedShard {
   private var hasReportedRepair = false
   private(set) lazy var reader = ReplicatedShardReader(self)
 
+  var job: RelocationJob?
+  /// Why the last job failed, if no caller was waiting for it.
+  var unreportedFailure: ScrubFailure?
+  /// The latest erasure of which the shard is known to have no records.
+  var searchedThrough: UInt64 = 0
+  private var pendingRelocation: PendingRelocation?
+  private var isCheckingLocation = false
+
   init(_ id: ShardID, loop: StoreLoop) {
     self.id = id
     self.loop = loop
@@ -57,6 +73,8 @@ final class ReplicatedShard {
   var isInactive: Bool {
     takeover == nil && !isReleasing && whenSettled.isEmpty && (writer == nil || writer!.end != nil)
   }
+  var isWritable: Bool { writer != nil && writer!.end == nil && !isReleasing }
+  var isCommittingCopy: Bool { pendingRelocation != nil }
   /// Available once the first takeover has appended its epoch frame.
   var messages: any ShardMessages { locator.messages! }
   var queuedBytes: Int { writer?.queuedBytes ?? 0 }
@@ -84,18 +102,27 @@ final class ReplicatedShard {
       }
     }
     if writer == nil { locator = loop.locator(of: id) } else { locator.discardAddresses() }
-    let core = ShardTakeover(
+    let core = makeTakeover(epoch)
+    takeover = Takeover(core: core, client: client, start: loop.time.monotonic, reply: reply)
+    issueUnlessRelocated(core.start)
+    checkInvariants()
+  }
+
+  private func makeTakeover(_ epoch: Epoch) -> ShardTakeover {
+    var core = ShardTakeover(
       id, epoch: epoch, names: names, known: writer?.state, run: loop.random.next(),
       lostAfter: loop.options.lostAfter, now: loop.time.now, monotonic: loop.time.monotonic)
-    takeover = Takeover(core: core, client: client, start: loop.time.monotonic, reply: reply)
-    issue(core.start)
-    checkInvariants()
+    core.isCopy = locator.relocation != nil
+    return core
   }
 
   private func advanceTakeover(_ reply: LogReply) {
     if let name = locator.messages?.name { takeover!.core.logName = name }
     switch takeover!.core.receive(reply, now: loop.time.monotonic) {
-    case .request(let request): issue(request)
+    case .request(let request):
+      // A node that was paused may have created the original log again after its deletion.
+      if case .registered = reply { issueUnlessRelocated(request) } else { issue(request) }
+    case .relocated(let relocation): follow(relocation)
     case .failed(let error):
       loop.counters.failedTakeovers.add(1)
       opened(.failure(error))
@@ -136,6 +163,7 @@ final class ReplicatedShard {
       return whenSettled.append { [unowned self] in release(then: then) }
     }
     guard writer != nil, writer!.end == nil else { return then() }
+    job?.finish(.waiting(.shardMoving))
     isReleasing = true
     whenSettled.append(then)
     change { writer, now in writer.release(now: now) }
@@ -143,7 +171,8 @@ final class ReplicatedShard {
 
   /// Stops all activity and notifications, because the shard's log is being deleted.
   func remove() {
-    isRemoved = true
+    job?.finish(.waiting(.shardRemoved))
+    (isRemoved, pendingRelocation) = (true, nil)
     client = nil
     loop.counters.queuedBytes.add(-queuedBytes)
     if writer != nil, writer!.end == nil { loop.counters.openShards.add(-1) }
@@ -216,6 +245,7 @@ final class ReplicatedShard {
     if wasOpen, let end = writer!.end {
       loop.counters.openShards.add(-1)
       if case .lost = end { loop.counters.lostShards.add(1) }
+      job?.finish(.waiting(.shardReopening))
     }
     steps.append(contentsOf: next)
     // A notified client may append reentrantly. The resulting steps must run after those already queued.
@@ -223,6 +253,7 @@ final class ReplicatedShard {
     isPerformingSteps = true
     while let step = steps.popFirst() { perform(step) }
     isPerformingSteps = false
+    if writer?.end != nil { pendingRelocation = nil }
     checkInvariants()
   }
 
@@ -231,6 +262,7 @@ final class ReplicatedShard {
     writer.checkInvariants()
     precondition(takeover == nil || writer.end != nil && !isReleasing, "a takeover overlaps writes")
     precondition(writer.epoch <= epoch && !isRemoved, "shard \(id) has an invalid writer")
+    precondition(job == nil || isWritable, "a relocation has outlived its writer")
   }
 
   private func perform(_ step: ShardWriter.Step) {
@@ -249,6 +281,7 @@ final class ReplicatedShard {
     case .undecided(let error): client?.log(id, undecided: error)
     case .purge(let frames, let snapshots):
       messages.purge(frames: frames, snapshots: snapshots)
+    case .relocated(let isCommitted): relocationEnded(isCommitted)
     case .settled:
       isReleasing = false
       client = nil
@@ -283,12 +316,15 @@ final class ReplicatedShard {
     guard now == last, writer.isIdle, !isReleasing else { return }
     // Purges records that were trimmed before storage became low.
     if loop.logs.capacity?.isLow == true { queueFlush() }
-    let (shard, owner) = (confined, loop.confined)
+    let (shard, owner, log) = (confined, loop.confined, locator.log)
     messages.read(from: now + 1, snapshotsOnly: false, on: loop.executor) { result in
-      guard case .success(let messages) = result, !messages.isEmpty else { return }
       withExtendedLifetime(owner) {
         let shard = shard.value
-        guard shard.takeover == nil, shard.writer?.epoch == epoch else { return }
+        guard shard.takeover == nil, shard.writer?.epoch == epoch, shard.locator.log == log else {
+          return
+        }
+        if result.failure == .noLog { shard.checkLocation() }
+        guard case .success(let messages) = result, !messages.isEmpty else { return }
         shard.change { writer, _ in writer.observe(messages) }
       }
     }
@@ -302,6 +338,8 @@ final class ReplicatedShard {
     send(request) { reply in
       withExtendedLifetime(owner) { shard.value.receive(reply, to: number) }
     }
+    // The request may keep failing because the log was deleted after a relocation.
+    if case .wait = request { checkLocation() }
   }
 
   func send(_ request: LogRequest, deliver: @escaping @Sendable (LogReply) -> Void) {
@@ -370,6 +408,77 @@ final class ReplicatedShard {
     }
     if takeover != nil { return advanceTakeover(reply) }
     change { writer, now in writer.receive(reply, now: now) }
+  }
+}
+
+// MARK: - Relocation
+
+extension ReplicatedShard {
+  /// While appends are held, the writer only completes the message or the snapshot that it has begun.
+  func holdAppends(_ isHeld: Bool) {
+    guard writer != nil, writer!.isHeld != isHeld else { return }
+    writer!.isHeld = isHeld
+    if !isHeld { queueFlush() }
+  }
+
+  /// Ends the log with a marker and continues in `target`, which has `state`. Does not reply if the writer ends first.
+  func relocate(
+    to relocation: Relocation, _ target: any ShardMessages, _ state: ShardLogState,
+    reply: @escaping @Sendable (_ isCommitted: Bool) -> Void
+  ) {
+    pendingRelocation = PendingRelocation(relocation: relocation, target: target, reply: reply)
+    let marker = ByteBuffer(string: relocation.text)
+    change { writer, now in writer.relocate(marker: marker, to: state, now: now) }
+  }
+
+  private func relocationEnded(_ isCommitted: Bool) {
+    guard let pending = pendingRelocation.take(), !isRemoved else { return }
+    if isCommitted {
+      locator.follow(pending.relocation, through: pending.target)
+      reader.restart()
+    }
+    loop.executor.execute { [reply = pending.reply] in reply(isCommitted) }
+  }
+
+  private func issueUnlessRelocated(_ request: LogRequest) {
+    guard loop.context.relocations.isEnabled else { return issue(request) }
+    lastRequest += 1
+    let number = lastRequest
+    lookUpLocation { [self] in if number == lastRequest, !isRemoved { issue(request) } }
+  }
+
+  private func checkLocation() {
+    guard !isCheckingLocation, loop.context.relocations.isEnabled else { return }
+    isCheckingLocation = true
+    lookUpLocation { [self] in isCheckingLocation = false }
+  }
+
+  /// A failed or outdated lookup is harmless, because a former log ends with a marker or does not exist.
+  private func lookUpLocation(then next: @escaping () -> Void) {
+    let owner: StoreLoop = loop
+    owner.context.relocated.entry(of: id) { [self] result in
+      withExtendedLifetime(owner) {
+        if let found = (try? result.get())?.relocation, found.log.number > locator.log.number {
+          follow(found)
+        }
+        next()
+      }
+    }
+  }
+
+  /// Handles a relocation that another writer has committed.
+  private func follow(_ relocation: Relocation) {
+    guard !isRemoved else { return }
+    lastRequest += 1
+    guard let epoch = takeover?.core.epoch else {
+      return change { writer, _ in writer.abandon(to: relocation.log.epoch) }
+    }
+    writer = nil
+    locator.follow(relocation)
+    reader.restart()
+    let core = makeTakeover(epoch)
+    takeover!.core = core
+    issue(core.start)
   }
 }
 

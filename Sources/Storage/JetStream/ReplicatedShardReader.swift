@@ -89,6 +89,14 @@ final class ReplicatedShardReader {
     }
   }
 
+  /// Discards everything that refers to messages of the shard's previous log, and repeats the waiting reads.
+  func restart() {
+    (fetches, afterPurge) = ([], nil)
+    loop.recent.drop(shard.id)
+    loop.history.drop(shard.id)
+    for waiter in takeWaiters() { read(waiter) }
+  }
+
   private func fetchAhead(_ offset: Offset) {
     guard let tail = shard.writer?.state.tail, offset < tail,
       !loop.recent.has(offset, of: shard.id),

@@ -5,13 +5,17 @@ import Wire
 /// Confined to the shard's executor. Nodes that create a shard concurrently may choose different locations, and the
 /// first entry in the `CreatedLogRegistry` wins.
 ///
-/// Invariant: `messages` is set only for the registered location, or for a shard that can never be pooled.
+/// Invariant: `messages` is set only for the registered location, for a committed relocation, or for a shard that can
+/// never be pooled.
 final class ShardLocator {
   private let shard: ShardID
   private let context: LogContext
   private let run: UInt64
+  private var creations: UInt64 = 0
+  /// Nil while the shard is thought to be in its original log.
+  private(set) var relocation: Relocation?
   private(set) var messages: (any ShardMessages)?
-  /// The same object as `messages`, if the shard started in a pool.
+  /// The same object as `messages`, if the log started in a pool.
   private(set) var pooled: PooledLog?
   private(set) var isRegistered = false
   /// The append that has just found no entry in the registry.
@@ -28,7 +32,8 @@ final class ShardLocator {
   }
 
   private var executor: any Executor { context.executor }
-  private var dedicated: DedicatedLog { DedicatedLog(shard, context) }
+  var log: ShardLogID { relocation?.log ?? ShardLogID(shard) }
+  private var dedicated: DedicatedLog { DedicatedLog(log, context) }
   var isInPool: Bool { pooled?.hasMoved == false }
 
   private func adopt(_ log: PooledLog?) {
@@ -37,7 +42,16 @@ final class ShardLocator {
 
   /// Forgets the addresses in the pool, which a restore may have changed.
   func discardAddresses() {
-    if let pooled { adopt(PooledLog(shard, in: pooled.pool, context)) }
+    if let pooled { adopt(PooledLog(log, in: pooled.pool, context)) }
+  }
+
+  /// - Parameter target: the log that the copy was written to, if this node wrote it.
+  func follow(_ relocation: Relocation, through target: (any ShardMessages)? = nil) {
+    // This stops the queued purges of the former log.
+    pooled?.removeAgain = {}
+    self.relocation = relocation
+    adopt(relocation.pool.map { target as? PooledLog ?? PooledLog(log, in: $0, context) })
+    pooled?.isCopy = false
   }
 
   private func lookUp(reply: @escaping LogCallback<Bool>) {
@@ -45,10 +59,10 @@ final class ShardLocator {
     context.registry.location(
       of: shard,
       reply: onLocalSuccess(else: reply) { [self] location in
-        switch location {
+        switch relocation == nil ? location : nil {
         case nil: break
         case .dedicated: adopt(nil)
-        case .pooled(let pool): adopt(pooled ?? PooledLog(shard, in: pool, context))
+        case .pooled(let pool): adopt(pooled ?? PooledLog(log, in: pool, context))
         }
         reply(.success(isRegistered))
       })
@@ -73,7 +87,19 @@ final class ShardLocator {
     }
   }
 
+  /// Call this only on a new locator.
   func exists(reply: @escaping LogCallback<Bool>) {
+    guard context.relocations.isEnabled else { return originalExists(reply: reply) }
+    context.relocated.entry(
+      of: shard,
+      reply: onLocalSuccess(else: reply) { [self] (entry: RelocationRegistry.Entry) in
+        guard let found = entry.relocation else { return originalExists(reply: reply) }
+        guard found.pool == nil else { return reply(.success(true)) }
+        DedicatedLog(found.log, context).exists(reply: executor.confine(reply))
+      })
+  }
+
+  private func originalExists(reply: @escaping LogCallback<Bool>) {
     guard messages == nil else { return dedicated.exists(reply: executor.confine(reply)) }
     lookUp(
       reply: onLocalSuccess(else: reply) { [self] _ in
@@ -90,6 +116,20 @@ final class ShardLocator {
   func create(reply: @escaping LogCallback<Void>) {
     let first = firstAppend.take()
     candidate = nil
+    guard context.relocations.isEnabled else { return create(with: first, reply: reply) }
+    creations += 1
+    // The original log must not reappear after a relocation, and only a write proves that there was none.
+    let confirmed: LogCallback<RelocationRegistry.Entry> = { [self] result in
+      guard relocation == nil else { return reply(.success(())) }
+      if let error = result.failure { return reply(.failure(error)) }
+      create(with: first, reply: reply)
+    }
+    context.relocated.update(shard, run: run &+ creations, reply: confirmed) { entry in
+      entry.relocation == nil ? nil : .undecided("the shard was copied to a new log")
+    }
+  }
+
+  private func create(with first: LogAppend?, reply: @escaping LogCallback<Void>) {
     let policy = context.pools.policy
     guard messages == nil, policy.isEnabled(), policy.isEligible(shard) else {
       return dedicated.create(reply: executor.confine(reply))
@@ -103,14 +143,24 @@ final class ShardLocator {
         checkIsNew(
           pool,
           reply: onLocalSuccess(else: reply) { [self] isNew in
-            guard isNew else { return reply(.success(())) }
-            let log = PooledLog(shard, in: pool, context)
+            guard isNew, relocation == nil else { return reply(.success(())) }
+            let log = PooledLog(ShardLogID(shard), in: pool, context)
             candidate = log
             log.create(with: first) { [self] result in
               if let error = result.failure { context.pools.avoid(pool, after: error) }
-              reply(result)
+              guard result.failure == nil else { return reply(result) }
+              checkIsOpen(pool, reply: reply)
             }
           })
+      })
+  }
+
+  private func checkIsOpen(_ pool: PoolID, reply: @escaping LogCallback<Void>) {
+    guard context.relocations.isEnabled else { return reply(.success(())) }
+    PoolRetirement(context, run: run).isOpen(
+      pool, to: ShardLogID(shard),
+      reply: onLocalSuccess(else: reply) { (isOpen: Bool) in
+        reply(isOpen ? .success(()) : .failure(.undecided("\(pool.log.text) was retired")))
       })
   }
 
@@ -132,15 +182,31 @@ final class ShardLocator {
     let log = candidate
     context.registry.add(shard, at: log.map { .pooled($0.pool) } ?? .dedicated, run: run) {
       [self] result in
-      if result == .success(true) { adopt(log) }
+      if result == .success(true), relocation == nil { adopt(log) }
       reply(result.map { _ in })
     }
   }
 
   // MARK: Deleting
 
-  /// Idempotent. The entry is removed last, so that a retry still finds the pool.
+  /// Idempotent. Each entry is removed after the logs, so that a retry still finds the pools.
   func remove(reply: @escaping LogCallback<Void>) {
+    guard context.relocations.isEnabled else { return removeOriginal(reply: reply) }
+    let unregister: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
+      context.relocated.remove(shard, reply: reply)
+    }
+    let removeRest: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
+      removeOriginal(reply: unregister)
+    }
+    context.relocated.entry(
+      of: shard,
+      reply: onLocalSuccess(else: reply) { [self] (entry: RelocationRegistry.Entry) in
+        guard entry.epoch > Epoch(0) else { return removeRest(.success(())) }
+        FormerLogs(shard, context).removeAll(in: entry.pools, reply: removeRest)
+      })
+  }
+
+  private func removeOriginal(reply: @escaping LogCallback<Void>) {
     let logs = context.logs
     let unregister: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
       context.registry.remove(shard, reply: reply)
@@ -153,7 +219,7 @@ final class ShardLocator {
             guard isRegistered else { return reply(.success(())) }
             guard let pool = pooled?.pool else { return unregister(.success(())) }
             logs.purgeAll(
-              pool.log, subject: pool.subject(of: shard), on: executor, reply: unregister)
+              pool.log, subject: pool.subject(of: log), on: executor, reply: unregister)
           })
       })
   }

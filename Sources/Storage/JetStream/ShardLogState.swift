@@ -135,6 +135,12 @@ package struct ShardLogState: Sendable {
   /// Skips one of the writer's own messages that contains no frames.
   mutating func skip(_ sequence: UInt64) { self.sequence = sequence }
 
+  /// Makes this the state of a copy whose last message is `sequence`. See `LogIndex.renumber`.
+  mutating func renumber(_ starts: [(offset: Offset, sequence: UInt64)], through sequence: UInt64) {
+    index.renumber(starts, earliest: earliest)
+    (self.sequence, fencedSequences, snapshot) = (sequence, [], SnapshotLocation())
+  }
+
   /// Applies the next message, which is known to contain only an epoch frame.
   mutating func applyEpoch(_ epoch: Epoch, at sequence: UInt64) {
     self.epoch = epoch

@@ -11,6 +11,8 @@ struct ShardTakeover {
     case request(LogRequest)
     case done(ShardLogState)
     case failed(LogError)
+    /// The log has ended, and the shard must be taken over in its successor.
+    case relocated(Relocation)
   }
 
   /// Shorter than the clients' timeouts, so that they receive the real error.
@@ -34,6 +36,8 @@ struct ShardTakeover {
   private let names: ShardLogNames
   /// The log that errors name, which is known only once the shard has been located.
   var logName: String
+  /// Whether the log is a copy. Its frames lack the trims and the deduplication state, which only its snapshot has.
+  var isCopy = false
   private let lostAfter: Duration
   private var state: ShardLogState
   private var stage = Stage.claiming
@@ -132,7 +136,7 @@ struct ShardTakeover {
       backoff.reset()
       // The log was deleted and recreated, so the known state does not apply to it.
       if state.sequence >= end { state = ShardLogState(state.shard) }
-      return state.sequence > 0 || end == 1 ? proceed() : seek()
+      return state.sequence > 0 || end == 1 ? proceed(now) : seek()
     // The log existed before. Recreating it would silently lose acknowledged records.
     case .failure(.noLog) where isRegistered: return retryMissingLog(now)
     case .failure(.noLog): return lookUp()
@@ -223,7 +227,7 @@ struct ShardTakeover {
     _ result: Result<LoggedMessage?, ReplicatedLogError>, _ now: Duration
   ) -> Step {
     switch result {
-    case .success(nil): return proceed()
+    case .success(nil): return proceed(now)
     case .success(let message?): return begin(with: message, now)
     case .failure(let error): return retry(.lastSnapshot, "\(error)", now)
     }
@@ -253,7 +257,7 @@ struct ShardTakeover {
       }
       return seekParts(from: part.first, last: message.sequence)
     }
-    guard part.previous > 0 else { return proceed() }
+    guard part.previous > 0 else { return proceed(now) }
     // The previous snapshot's first part is unknown until its last part has been read.
     return seekParts(from: part.previous, last: 0)
   }
@@ -306,11 +310,12 @@ struct ShardTakeover {
     state.hasFormerOwner = !wasReleased
     state.snapshot = ShardLogState.SnapshotLocation(
       last: last, first: first, position: state.position, bytes: decoder.byteCount)
-    return proceed()
+    return proceed(now)
   }
 
   /// Replays the log, unless the next message is this takeover's epoch frame.
-  private mutating func proceed() -> Step {
+  private mutating func proceed(_ now: Duration) -> Step {
+    guard state.sequence > 0 || !isCopy else { return restart("a state snapshot is missing", now) }
     stage = .replaying
     guard state.epoch <= epoch else { return .failed(.fenced(by: state.epoch)) }
     guard state.sequence + 1 == end else {
@@ -333,6 +338,11 @@ struct ShardTakeover {
     for message in messages where message.sequence > state.sequence {
       guard message.sequence == state.sequence + 1 else {
         return restart("message \(state.sequence + 1) is missing", now)
+      }
+      if MessageIDGenerator.isFromMillrace(message.messageID),
+        let successor = Relocation(state.shard, marker: message.payload)
+      {
+        return .relocated(successor)
       }
       let hasFormerOwner = state.hasFormerOwner
       do throws(ShardLogState.CorruptMessage) {

@@ -34,6 +34,8 @@ struct ShardWriter {
     case undecided(LogError)
     /// Frame messages and snapshot messages below these sequence numbers can be deleted.
     case purge(frames: UInt64, snapshots: UInt64)
+    /// The outcome of `relocate`. If it is true, the following steps refer to the new log.
+    case relocated(Bool)
     /// The release has completed.
     case settled
   }
@@ -41,6 +43,8 @@ struct ShardWriter {
   private enum Content {
     case frames([Frame], bytes: Int)
     case snapshot
+    /// The marker that ends this log, and the state of the next one.
+    case marker(ShardLogState)
   }
   private struct InFlightMessage {
     var content: Content
@@ -91,6 +95,8 @@ struct ShardWriter {
   var isStorageLow = false
   /// Whether an erasure waits for a snapshot.
   var isSnapshotRequested = false
+  /// While this is set, the queued frames wait for a relocation.
+  var isHeld = false
   /// The messages up to this one are stored in a pool, or nil if none are.
   var lastPooledSequence: UInt64?
 
@@ -114,6 +120,8 @@ struct ShardWriter {
   }
 
   var isIdle: Bool { inFlight == nil && queue.isEmpty }
+  /// Whether a held writer has stopped changing `state`.
+  var isQuiet: Bool { inFlight == nil && pendingSnapshot == nil }
 
   mutating func expired(_ policy: Retention, now: Timestamp) -> Offset? {
     state.expired(policy, now: now)
@@ -156,7 +164,7 @@ struct ShardWriter {
   /// Sends the next message unless one is in flight. `now` is the monotonic time.
   mutating func flush(now: Duration) -> [Step] {
     if let end { return reportRejected(end) }
-    guard inFlight == nil else { return [] }
+    guard inFlight == nil, !isHeld || pendingSnapshot != nil else { return [] }
     if pendingSnapshot == nil, isSnapshotDue { beginSnapshot() }
     if let pendingSnapshot {
       let part = SnapshotPart(
@@ -175,9 +183,24 @@ struct ShardWriter {
   /// Writes the queued frames and a snapshot, and rejects further frames.
   mutating func release(now: Duration) -> [Step] {
     precondition(!isReleasing, "a shard is released once")
-    isReleasing = true
+    (isReleasing, isHeld) = (true, false)
     if end != nil { return [.settled] }
     return flush(now: now)
+  }
+
+  /// Ends the log with `marker`, and continues in a copy that has the state `next`.
+  mutating func relocate(marker: ByteBuffer, to next: ShardLogState, now: Duration) -> [Step] {
+    precondition(isHeld && isQuiet && end == nil, "the log changes during its relocation")
+    precondition(next.tail == state.tail && next.earliest == state.earliest, "a copy is outdated")
+    return [send(.marker(next), [marker], now)]
+  }
+
+  /// Stops, because another owner has relocated the shard. This log can no longer resolve a message in flight.
+  mutating func abandon(to owner: Epoch) -> [Step] {
+    guard end == nil else { return [] }
+    return terminate(
+      inFlight == nil ? .fenced(by: owner) : .lost("another node has copied the shard to a new log")
+    )
   }
 
   private mutating func settle() -> [Step] {
@@ -195,6 +218,7 @@ struct ShardWriter {
       isSnapshot: false, payload: payload, expectation: .last(state.sequence), id: ids.next())
     switch content {
     case .snapshot: append.isSnapshot = true
+    case .marker: break
     case .frames(let frames, _):
       if frames.contains(where: { $0.kind == .records }) {
         append.purpose = .records
@@ -306,6 +330,10 @@ struct ShardWriter {
     case .snapshot:
       let purge = snapshotPartWritten(at: sequence)
       return proceed(purge, now)
+    case .marker(let next):
+      state = next
+      (isHeld, purgedBelow, snapshotRejectedAt) = (false, 0, -1)
+      return [.relocated(true)] + flush(now: now)
     case .frames(let frames, let bytes):
       queuedBytes -= bytes
       let earliest = state.earliest
@@ -340,6 +368,8 @@ struct ShardWriter {
     case .undecided(let reason):
       self.inFlight!.isOutcomeUnknown = true
       return retryAppend(reason, now)
+    // An earlier attempt may have been stored, and then been copied to the log's successor.
+    case .noLog where inFlight.isOutcomeUnknown: return terminate(.lost("\(error)"))
     case .noLog: return terminate(.gone)
     // An earlier attempt may still have succeeded, so the outcome remains unknown.
     case .full where inFlight.isOutcomeUnknown, .refused where inFlight.isOutcomeUnknown:
@@ -388,6 +418,10 @@ struct ShardWriter {
     _ error: LogError, _ inFlight: InFlightMessage, _ now: Duration
   ) -> [Step] {
     self.inFlight = nil
+    if case .marker = inFlight.content {
+      isHeld = false
+      return [.relocated(false)] + flush(now: now)
+    }
     guard case .snapshot = inFlight.content else {
       drop()
       return [.undecided(error)] + flush(now: now)

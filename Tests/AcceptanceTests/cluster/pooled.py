@@ -12,7 +12,7 @@ from typing import Any
 from asking import until
 from snapshots import Line
 from support.every_node import Cluster, scratch
-from support.server import BINARY, PATIENCE
+from support.server import BINARY, PATIENCE, Server
 
 SINGLE_SERVER = """
 listen: $NATS_LISTEN
@@ -28,6 +28,11 @@ system_account: SYS
 """
 SMALL_POOLS = ("--pool-move-bytes", "64KiB", "--pool-idle-timeout", "1s")
 PREFIX = "millrace_demo_"
+
+
+class NodeClient(Server):
+    def __init__(self, node: Any) -> None:
+        self.port, self.tls = node.port, None
 
 
 @contextlib.contextmanager

@@ -1,27 +1,8 @@
-"""Every node reports stuck erasures, full streams and rejected appends, and the cluster commands print JSON."""
+"""Every node reports full streams and rejected appends, and the cluster commands print JSON."""
 
 import json
 
 from asking import get, millrace, until
-
-NODE_SETTINGS = ["--erase-interval", "0s"]
-
-
-def stuck(node):
-    return [item["resource"]["name"] for item in get(node, "/v1/problems")["items"] if item["kind"] == "erasure_stuck"]
-
-
-def test_an_erasure_without_an_age_limit_is_listed_once(cluster):
-    for method, suffix, body in [
-            ("PATCH", "", {"retention": {"age": None}}), ("POST", "/records?key_pointer=/id", {"id": "ada"}),
-            ("POST", ":erase", {"key": "ada"})]:
-        status, answer = cluster["n1"].call(method, f"/v1/streams/s0{suffix}", body, timeout=60)
-        assert status == 200, answer
-    for node in cluster.nodes:
-        until(lambda node=node: stuck(node) == ["s0"], "the erasure is listed")
-        assert [item["state"] for item in get(node, "/v1/streams/s0/erasures")["items"]] == ["removing"]
-    assert cluster["n2"].call("PATCH", "/v1/streams/s0", {"retention": {"age": "1d"}}, timeout=60)[0] == 200
-    until(lambda: stuck(cluster["n3"]) == [], "the problem has ended")
 
 
 def test_a_full_stream_is_listed_once_until_it_is_trimmed(cluster):

@@ -2,34 +2,17 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import itertools
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from asking import is_whole, until
 from nats_proxy import NatsProxy
-from pooled import log_bytes, nats, new_cluster, restart
+from pooled import NodeClient, log_bytes, new_cluster, restart
 from support.buckets import Bucket
-from support.erased_stream import AT_ONCE, ErasedStream
-from support.server import Server
-
-
-class NodeClient(Server):
-    def __init__(self, node: Any) -> None:
-        self.port, self.tls = node.port, None
-
-
-def messages(cluster: Any) -> Iterator[tuple[str, bytes]]:
-    for log in [*log_bytes(cluster, "pool"), *log_bytes(cluster, "shard")]:
-        sequence, last = 0, nats(cluster, f"INFO.{log}")["state"]["last_seq"]
-        while sequence < last:
-            message = nats(cluster, f"MSG.GET.{log}", seq=sequence + 1, next_by_subj=">")["message"]
-            sequence = message["seq"]
-            yield f"{log}/{sequence}", base64.b64decode(message.get("data", ""))
+from support.erased_stream import AT_ONCE, ErasedStream, file_contents
 
 
 def check_on(stream: ErasedStream, nodes: list[Any], key: str | None = None) -> None:
@@ -38,8 +21,8 @@ def check_on(stream: ErasedStream, nodes: list[Any], key: str | None = None) -> 
         stream.check(key)
 
 
-def test_erasures_finish_in_order_as_pooled_moved_and_dedicated_logs_are_trimmed() -> None:
-    with new_cluster(*AT_ONCE, "--pool-move-bytes", "1MiB", nodes=3) as cluster:
+def test_erasures_finish_without_a_trim_in_pooled_moved_and_dedicated_logs() -> None:
+    with new_cluster(*AT_ONCE, "--pool-move-bytes", "1MiB", "--pool-idle-timeout", "1s", nodes=3) as cluster:
         cluster.start()
         until(lambda: is_whole(cluster), "all nodes serve")
         for name, shards in (("pooled", 1), ("moved", 1), ("dedicated", 3)):
@@ -47,23 +30,17 @@ def test_erasures_finish_in_order_as_pooled_moved_and_dedicated_logs_are_trimmed
             while name == "moved" and not any(log_bytes(cluster, "shard").values()):
                 stream.append("ada", size=200_000)
             for shard in range(shards):
-                # A message of this size ends a range of the index, which is the unit of a purge.
                 stream.append("ada", "cleo", shard=shard, size=140_000)
             check_on(stream, cluster.nodes)
             stream.check_count("ada")
-            first, ends = stream.erase("ada"), [len(records) for records in stream.records]
+            first = stream.erase("ada")
             stream.append("ada", "bob")
             second = stream.erase("bob")
             check_on(stream, cluster.nodes)
-            stream.wait_blocked(first, "NATS holds the records")
-            for shard, end in enumerate(ends):
-                stream.trim(shard, end)
-            stream.wait_done(first)
-            assert stream.status(second)["state"] == "removing" and len(stream.traces(messages(cluster))) == 1
-            check_on(stream, cluster.nodes)
-            stream.trim(0, len(stream.records[0]))
             stream.wait_done(second)
-            assert stream.traces(messages(cluster)) == []
+            assert stream.status(first)["state"] == "done" and "warning" not in stream.status(first)
+            assert stream.traces(file_contents(cluster["s1"].data)) == []
+            check_on(stream, cluster.nodes)
 
 
 @pytest.mark.long
@@ -87,7 +64,7 @@ def test_a_tiered_stream_is_erased_across_a_bucket_outage_and_a_failover(bucket:
         bucket.proxy.heal()
         check_on(stream, cluster.nodes)
         stream.wait_done(erasure)
-        assert stream.traces(itertools.chain(messages(cluster), bucket.decompressed().items())) == []
+        assert stream.traces(itertools.chain(file_contents(cluster["s1"].data), bucket.decompressed().items())) == []
         for key in (None, "ada", "bob"):
             check_on(stream, cluster.nodes, key)
 

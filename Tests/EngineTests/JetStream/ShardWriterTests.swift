@@ -69,6 +69,7 @@ private struct WriterHarness {
     case .trimmed: "trimmed"
     case .undecided(let error): "undecided \(error)"
     case .purge(let frames, let snapshots): "purge \(frames) \(snapshots)"
+    case .relocated(let isCommitted): "relocated \(isCommitted)"
     case .settled: "settled"
     }
   }

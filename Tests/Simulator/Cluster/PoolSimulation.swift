@@ -1,15 +1,18 @@
 // Simulates stores that take pooled shards from each other while those are written, trimmed and moved.
 //
 // There is no placement, so former owners compete with new ones far more often than in `ClusterSimulation`.
+// With relocations, half of the shards have dedicated logs, keys are erased, and nodes are also cut off.
 import Engine
 import Wire
 
 public final class PoolSimulation {
   public static let stepsDefault = 8_000
+  public static let relocationStepsDefault = 20_000
 
   private let world: World
   private let seed: UInt64
-  private let bug: PoolBug?
+  private let bug: String?
+  private let relocates: Bool
   private let servers: Confined<SimLogServers>
   private var random: Random
   private var options = JetStreamOptions()
@@ -18,13 +21,25 @@ public final class PoolSimulation {
   private var owners: [PooledShardOwner] = []
   private var counts = Counts()
 
-  public init(seed: UInt64, trace: Trace, bug: PoolBug? = nil) {
+  public convenience init(seed: UInt64, trace: Trace, bug: PoolBug? = nil) {
+    self.init(seed, trace, bug, nil, relocates: false)
+  }
+
+  public convenience init(relocationsWith seed: UInt64, trace: Trace, bug: RelocationBug? = nil) {
+    self.init(seed, trace, nil, bug, relocates: true)
+  }
+
+  private init(
+    _ seed: UInt64, _ trace: Trace, _ bug: PoolBug?, _ relocationBug: RelocationBug?,
+    relocates: Bool
+  ) {
     self.seed = seed
-    self.bug = bug
+    self.bug = bug?.rawValue ?? relocationBug?.rawValue
+    self.relocates = relocates
     random = Random(seed: seed)
     world = World(seed: seed, trace: trace)
     let state = SimLogServers(seed: random.next())
-    state.poolBug = bug
+    (state.poolBug, state.relocationBug) = (bug, relocationBug)
     servers = Confined(state, to: SimExecutor(world.makeThread("servers", mayBlock: false)))
     options.messageBytes = 400
     options.frameBytesMax = 300 << random.below(3)
@@ -37,6 +52,7 @@ public final class PoolSimulation {
     options.pools.shardsPerPool = 3
     options.pools.moveBytes = 1000 << random.below(5)
     options.pools.surveyEvery = .milliseconds(500)
+    options.relocationBytesPerSecond = 100_000
   }
 
   public func run(steps: Int) -> Outcome {
@@ -50,23 +66,28 @@ public final class PoolSimulation {
     }
     startNode(SimLogFaults())
     for shard in shards { audit(shard) }
+    if relocates { completeErasures() }
     checkDeletion()
     counts.acknowledged = shards.reduce(0) { $0 + $1.acknowledged.count }
     defer { world.kill { _ in true } }
     return Outcome(
-      seed: seed, options: " POOLS=1" + (bug.map { " BUG=\($0)" } ?? ""),
+      seed: seed,
+      options: (relocates ? " RELOCATIONS=1" : " POOLS=1") + (bug.map { " BUG=\($0)" } ?? ""),
       violation: world.violation,
       steps: world.steps, traceHash: world.trace.hash, traceLines: world.trace.lineCount,
       lastLines: world.trace.lastLines, counts: counts)
   }
 
   private func act() {
-    let shard = shards[shards.count - 1 - random.below(min(shards.count, 2))]
+    let shard = shards[shards.count - 1 - random.below(min(shards.count, relocates ? 4 : 2))]
     let open = owners.filter { $0.shard === shard && $0.isOpen }
     let owner = open.isEmpty ? nil : open[random.below(open.count)]
     let draw = random.below(1000)
+    if relocates, random.oneIn(6) { return actOnErasures(of: shard, owner) }
+    // A copy takes longer than most owners would otherwise last.
     switch random.below(20) {
-    case 0 where random.oneIn(12): addShard()
+    case 1...3 where relocates && !open.isEmpty && !random.oneIn(1 + Int(seed % 6)): break
+    case 0 where random.oneIn(relocates && shards.count > 3 ? 60 : 12): addShard()
     case 1 where random.oneIn(20):
       killNode(random.below(nodes.count))
       startNode(.rough)
@@ -77,6 +98,78 @@ public final class PoolSimulation {
     case 6...11: owner?.perform { $0.append() }
     default: pass(.microseconds(random.below(6000)))
     }
+  }
+
+  private func actOnErasures(of shard: PooledShardModel, _ owner: PooledShardOwner?) {
+    let node = nodes[random.below(nodes.count)]
+    switch random.below(20) {
+    case 0 where random.oneIn(2): shard.erase(keyOf: random.below(PooledShardModel.keyCount))
+    case 1 where random.oneIn(8):
+      var faults = SimLogFaults.rough
+      faults.isCutOff = true
+      node.logs.change(faults)
+      counts.cuts += 1
+      servers.executor.schedule(after: .milliseconds(random.below(600))) { [logs = node.logs] in
+        logs.change(.rough)
+      }
+    case 2...4: evacuate(node.store)
+    case 5...12: remove(trimmed: random.oneIn(8), by: owner) {}
+    default: pass(.milliseconds(random.below(20)))
+    }
+  }
+
+  /// Checks the files of the servers as soon as the store reports that the records are removed.
+  private func remove(trimmed: Bool, by owner: PooledShardOwner?, then done: @escaping () -> Void) {
+    let (simulation, done) = (Held(self), Held(done))
+    owner?.perform { [servers] owner in
+      owner.remove(trimmed: trimmed) { numbers in
+        simulation.value.counts.logRemovals += 1
+        done.value()
+        servers.executor.execute { [shard = Held(owner.shard)] in
+          let found = servers.value.storedRecords(of: shard.value.id)
+          guard let trace = found.first(where: { numbers.contains($0.number) }) else { return }
+          shard.value.world.violate(
+            "done means that the bytes are gone", "shard \(shard.value.id): \(trace)")
+        }
+      }
+    }
+  }
+
+  /// Does what the Engine's evacuator does, for every shard that is open in `store`.
+  private func evacuate(_ store: JetStreamStore) {
+    store.surveyRetiredPools { [simulation = Held(self)] remaining in
+      for (id, pool) in remaining {
+        let owner = simulation.value.owners.last { $0.shard.id == id && $0.store === store }
+        owner?.perform { $0.store.evacuate(id, from: pool) { _ in } }
+      }
+    }
+  }
+
+  /// Without faults every erasure completes, and no copy or former log is left.
+  private func completeErasures() {
+    nodes[0].logs.change(SimLogFaults())
+    for shard in shards where world.violation == nil {
+      shard.erase(keyOf: 0)
+      var isDone = false
+      for _ in 0..<40 where !isDone {
+        remove(trimmed: false, by: owners.last { $0.shard === shard }) { isDone = true }
+        evacuate(nodes[0].store)
+        pass(.milliseconds(200)) { isDone }
+      }
+      shard.check(isDone, "the erasure does not complete")
+    }
+    pass(.seconds(2))
+    for shard in shards { audit(shard) }
+    servers.executor.execute { [servers, simulation = Held(self)] in
+      let (servers, simulation) = (servers.value, simulation.value)
+      simulation.counts.relocations = servers.relocations
+      simulation.counts.poolsDeleted = servers.deletedPools
+      let logs = servers.logs.keys.sorted().compactMap { ShardLogID(ReplicatedLogName($0))?.shard }
+      if Set(logs).count < logs.count {
+        simulation.world.violate("abandoned copies are deleted", "\(servers.logs.keys.sorted())")
+      }
+    }
+    pass(.milliseconds(10))
   }
 
   private func pass(_ time: Duration, until isDone: () -> Bool = { false }) {
@@ -91,7 +184,10 @@ public final class PoolSimulation {
     let store = JetStreamStore(
       logs, options: options, loops: [lane], readers: [lane], time: SimTime(world),
       random: Random(seed: random.next()))
-    store.pools.start(PoolPolicy(isEnabled: { true }, isEligible: { _ in true }))
+    store.startRelocations(RelocationPolicy(isEnabled: relocates))
+    store.pools.start(
+      PoolPolicy(
+        isEnabled: { true }, isEligible: { [relocates] in !relocates || $0.rawValue % 2 == 1 }))
     nodes.append((store, logs, lane))
   }
 
@@ -145,7 +241,8 @@ public final class PoolSimulation {
     servers.executor.execute { [servers, world = Held(world)] in
       for (name, log) in servers.value.logs.sorted(by: { $0.key < $1.key })
       where name.hasPrefix(ShardLogNames.prefix)
-        || Set(log.messages.map(\.subject)).count < log.messages.count
+        || name.hasPrefix(PoolID.prefix)
+          && Set(log.messages.map(\.subject)).count < log.messages.count
       {
         world.value.violate("deletion frees the space", name)
       }

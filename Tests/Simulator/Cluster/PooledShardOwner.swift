@@ -2,8 +2,10 @@
 import Engine
 import Wire
 
-/// Each record's value is a number that is unique in its shard.
+/// Each record's value contains a number that is unique in its shard, and from which its key follows.
 final class PooledShardModel {
+  static let keyCount = 8
+
   let id: ShardID
   let world: World
   var lastNumber = 0
@@ -13,11 +15,40 @@ final class PooledShardModel {
   var rejected: Set<Int> = []
   /// The highest offset that a trim may have reached.
   var maybeTrimmed = Offset.zero
+  /// The highest offset that a trim is known to have reached.
+  var trimmed = Offset.zero
   private(set) var tail = Offset.zero
+  /// For each erased key, the offset before which it is erased.
+  private var erasedBefore: [Int: Offset] = [:]
+  private(set) var mask: ErasureMask?
+  /// The offset at which each record was appended, whatever the outcome.
+  var attempts: [Int: Offset] = [:]
 
   init(_ id: ShardID, _ world: World) {
     self.id = id
     self.world = world
+  }
+
+  static func valuePrefix(of shard: ShardID) -> String { "\"value-\(shard)-" }
+  static func key(of number: Int) -> [UInt8] { Array("key-\(number % keyCount)".utf8) }
+
+  /// Erases the acknowledged records of the key that the record `number` has.
+  func erase(keyOf number: Int) {
+    erasedBefore[number % Self.keyCount] = tail
+    let entries = erasedBefore.sorted { $0.key < $1.key }.map {
+      ErasureMask.Entry(key: ErasedKey(Self.key(of: $0.key), salt: [1]), end: $0.value)
+    }
+    mask = ErasureMask(generation: (mask?.generation ?? 0) + 1, entries: entries)
+  }
+
+  /// The records that `mask` covers now. An attempt that NATS has rejected is never stored, so it can be included.
+  var erased: Set<Int> {
+    Set(attempts.filter { $1 < erasedBefore[$0 % Self.keyCount] ?? .zero }.keys)
+  }
+
+  func checkIsErased(_ offset: Offset) {
+    guard let number = acknowledged[offset] else { return }
+    check(offset < erasedBefore[number % Self.keyCount] ?? .zero, "record \(offset) was blanked")
   }
 
   func check(_ holds: Bool, _ detail: @autoclosure () -> String) {
@@ -45,6 +76,7 @@ final class PooledShardOwner: LogClient {
   private(set) var hasReadAll = false
   private var durable = Offset.zero
   private var pending: [Int] = []
+  private var isRemoving = false
 
   init(_ shard: PooledShardModel, _ store: JetStreamStore, epoch: Epoch) {
     self.shard = shard
@@ -63,16 +95,20 @@ final class PooledShardOwner: LogClient {
   func retire() { (isOpen, isRetired) = (false, true) }
 
   func open() {
-    lane.execute { [held = Held(self), id = shard.id, tail = shard.tail, store, epoch] in
-      store.open(id, epoch: epoch, client: held.value) {
-        held.value.opened($0.map(\.summary), atLeast: tail)
-      }
+    let known = shard.trimmed..<max(shard.trimmed, shard.tail)
+    lane.execute { [held = Held(self), id = shard.id, store, epoch] in
+      store.open(id, epoch: epoch, client: held.value) { held.value.opened($0, after: known) }
     }
   }
 
-  private func opened(_ result: Result<ShardSummary, LogError>, atLeast tail: Offset) {
-    shard.world.note("shard \(shard.id), epoch \(epoch): \(result)")
-    guard case .success(let summary) = result else { return }
+  private func opened(_ result: Result<ShardRecovery, LogError>, after known: Range<Offset>) {
+    shard.world.note("shard \(shard.id), epoch \(epoch): \(result.map(\.summary))")
+    guard case .success(let recovery) = result else { return }
+    let (summary, tail) = (recovery.summary, known.upperBound)
+    shard.check(summary.earliest >= known.lowerBound, "epoch \(epoch) has lost a trim")
+    shard.check(
+      summary.tail == .zero || recovery.stamps.last?.offsets.upperBound == summary.tail,
+      "epoch \(epoch) has lost the state of a producer")
     shard.check(summary.tail >= tail, "epoch \(epoch) found \(summary.tail) of \(tail) records")
     (isOpen, durable) = (!isRetired, summary.tail)
   }
@@ -83,7 +119,15 @@ final class PooledShardOwner: LogClient {
     var extras = FrameExtras(digest: BodyDigest(high: 0, low: UInt64(number)))
     extras.producer = ProducerStamp(id: "p\(number % 3)", epoch: 0, sequence: UInt64(number))
     var builder = FrameBuilder(extras: extras, valuesBytesHint: 16)
-    Array("\(number)".utf8).withUnsafeBytes { builder.appendPlain($0) }
+    Array("\(PooledShardModel.valuePrefix(of: shard.id))\(number)\"".utf8).withUnsafeBytes {
+      value in
+      PooledShardModel.key(of: number).withUnsafeBytes { key in
+        var attributes = RecordAttributes()
+        attributes.key = key
+        builder.append(value, attributes)
+      }
+    }
+    shard.attempts[number] = durable + pending.count
     store.append(
       builder.finish().seal(
         shard: shard.id, baseOffset: durable + pending.count, epoch: epoch,
@@ -98,6 +142,21 @@ final class PooledShardOwner: LogClient {
     let before = draw < 150 ? durable : offset(draw % 4)
     shard.maybeTrimmed = max(shard.maybeTrimmed, before)
     store.trim(shard.id, before: before, epoch: epoch)
+  }
+
+  /// Makes one attempt to remove the erased or the trimmed records, and passes their numbers on if it succeeds.
+  func remove(trimmed: Bool, then removed: @escaping (Set<Int>) -> Void) {
+    guard !isRemoving, trimmed || shard.mask != nil else { return }
+    isRemoving = true
+    let end = shard.trimmed
+    let numbers = trimmed ? Set(shard.attempts.filter { $1 < end }.keys) : shard.erased
+    let reply = lane.confine { [self] (outcome: ScrubOutcome) in
+      isRemoving = false
+      shard.world.note("shard \(shard.id), epoch \(epoch): removal \(outcome)")
+      if outcome.isDone { removed(numbers) }
+    }
+    guard !trimmed else { return store.removeTrimmed(shard.id, before: end, reply: reply) }
+    store.scrub(shard.id, mask: shard.mask!, reply: reply)
   }
 
   func release() {
@@ -122,10 +181,14 @@ final class PooledShardOwner: LogClient {
   private func check(_ outcome: ReadOutcome) -> Offset? {
     switch outcome {
     case .frames(let chunk):
+      var blank = Set(chunk.start.rawValue..<chunk.end.rawValue)
       chunk.forEachRecord(from: chunk.start) { record in
-        shard.seen(Int(String(decoding: record.value, as: UTF8.self))!, at: record.offset)
+        let digits = record.value.dropFirst(PooledShardModel.valuePrefix(of: shard.id).utf8.count)
+        shard.seen(Int(String(decoding: digits.dropLast(), as: UTF8.self))!, at: record.offset)
+        blank.remove(record.offset.rawValue)
         return true
       }
+      for offset in blank.sorted() { shard.checkIsErased(Offset(offset)) }
       return chunk.end
     case .trimmed(let earliest):
       shard.check(earliest <= shard.maybeTrimmed, "the records below \(earliest) are lost")
@@ -155,5 +218,7 @@ final class PooledShardOwner: LogClient {
     if error != .full { retire() }
   }
 
-  func log(_ id: ShardID, trimmed earliest: Offset, bytes: Int) {}
+  func log(_ id: ShardID, trimmed earliest: Offset, bytes: Int) {
+    shard.trimmed = max(shard.trimmed, earliest)
+  }
 }

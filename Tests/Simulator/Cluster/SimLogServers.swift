@@ -15,6 +15,8 @@ package final class SimLogServers {
     /// Sorted by sequence. Purged messages leave gaps.
     var messages: [LoggedMessage] = []
     var last: UInt64 = 0
+    /// The payloads that purges have removed. NATS keeps them in its files until the log is deleted.
+    var purged: [ByteBuffer] = []
     /// The sequence of each message ID, for deduplication.
     var known: [String: UInt64] = [:]
     var watchers: [Watcher] = []
@@ -37,6 +39,10 @@ package final class SimLogServers {
   var logs: [String: Log] = [:]
   var random: Random
   var poolBug: PoolBug?
+  var relocationBug: RelocationBug?
+  /// The markers that have committed a relocation, and the pools that were deleted.
+  private(set) var relocations = 0
+  private(set) var deletedPools = 0
 
   package init(seed: UInt64) { random = Random(seed: seed) }
 
@@ -63,8 +69,12 @@ package final class SimLogServers {
         (log.last(of: message.subject)?.sequence ?? 0) == sequence
           || wronglyAccepts(message, after: sequence, in: log)
       }
-    guard holds else { return .failure(.sequenceMoved) }
+    let isMarker = message.endsLog
+    guard holds || isMarker && relocationBug == .unfencedRelocation else {
+      return .failure(.sequenceMoved)
+    }
     if let known = log.known[id] { return .success(known) }
+    if isMarker { relocations += 1 }
     log.last += 1
     var message = message
     message.sequence = log.last
@@ -81,9 +91,25 @@ package final class SimLogServers {
   func purge(_ name: String, subject: String?, below sequence: UInt64) -> Bool {
     guard logs[name] != nil else { return false }
     let sequence = poolBug == .newestPurged && name.hasPrefix(PoolID.prefix) ? .max : sequence
-    logs[name]!.messages.removeAll {
-      $0.sequence < sequence && (subject == nil || $0.subject == subject)
+    var purged: [ByteBuffer] = []
+    logs[name]!.messages.removeAll { message in
+      guard message.sequence < sequence, subject == nil || message.subject == subject else {
+        return false
+      }
+      purged.append(message.payload)
+      return true
     }
+    logs[name]!.purged += purged
     return true
+  }
+
+  func remove(_ name: String) {
+    guard let log = logs.removeValue(forKey: name) else { return }
+    if name.hasPrefix(PoolID.prefix) { deletedPools += 1 }
+    if relocationBug == .deletionOnlyPurges {
+      var remains = Log(settings: log.settings)
+      remains.purged = log.purged + log.messages.map(\.payload)
+      logs["deleted-\(name)"] = remains
+    }
   }
 }

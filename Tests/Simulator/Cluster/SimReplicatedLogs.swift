@@ -188,8 +188,8 @@ package final class SimReplicatedLogs: MeasurableLogs {
   package func remove(
     _ log: ReplicatedLogName, on executor: any Executor, reply: @escaping Reply<Void>
   ) {
-    request(on: executor, reply: reply) { servers, _ in
-      servers.logs[log.text] = nil
+    request(on: executor, isLate: true, reply: reply) { servers, _ in
+      servers.remove(log.text)
       return .success(())
     }
   }
@@ -209,7 +209,13 @@ package final class SimReplicatedLogs: MeasurableLogs {
   ) {
     request(on: executor, reply: reply) { servers, _ in
       guard let messages = servers.logs[log.text]?.messages else { return .failure(.noLog) }
-      let subjects = Set(messages.map(\.subject))
+      var subjects = Set(messages.map(\.subject))
+      if servers.relocationBug == .poolDeletedEarly,
+        subjects.contains(where: { $0.hasSuffix("retired") }),
+        servers.random.oneIn(4)
+      {
+        subjects = subjects.filter { $0.hasSuffix("retired") }
+      }
       return .success(
         LogUsage(
           bytes: messages.reduce(0) { $0 + $1.payload.readableBytes }, subjectCount: subjects.count,

@@ -278,7 +278,7 @@ package struct RestorePlan {
     if streams.values.contains(where: { $0.document.erasures != nil }) {
       set(Feature.erasure.key, Feature.markerValue)
     }
-    counters[Feature.pools.key] = nil
+    for feature in Feature.ofNATS { counters[feature.key] = nil }
     seed.entries[ShardIDBlock.bucket] = Array(counters.values)
   }
 }

@@ -6,7 +6,7 @@ extension BackupPlan {
     let contents = try CatalogContents.load { documents[$0] ?? [] }
     self.init(catalog: documents)
     // Pools are a property of the NATS streams, which the archive does not preserve.
-    catalog[Feature.bucket]?.removeAll { $0.key == Feature.pools.key }
+    catalog[Feature.bucket]?.removeAll { Feature.ofNATS.map(\.key).contains($0.key) }
     // No file has this creation time, so a server detects the restore even after `tar x`.
     catalog[RestoreSigns.bucket] = [
       MetaRecord(key: RestoreSigns.catalogFileKey, value: Array("-1".utf8), revision: Revision(1))

@@ -6,10 +6,8 @@ extension CatalogContents {
   /// written under a different catalog. List the logs before loading the catalog, or a new shard could match.
   public func stranger(among logs: [ReplicatedLogName]) -> ReplicatedLogName? {
     logs.first { log in
-      guard log.text.hasPrefix(ShardLogNames.prefix),
-        let number = UInt64(log.text.dropFirst(ShardLogNames.prefix.count))
-      else { return false }
-      return ShardID(number) >= shardsBelow
+      guard let id = ShardLogID(log) else { return false }
+      return id.shard >= shardsBelow
     }
   }
 }

@@ -161,7 +161,7 @@ extension Migration {
     for bucket in Self.buckets {
       let isCopied: (MetaRecord) -> Bool = {
         bucket != ShardIDBlock.bucket
-          || Feature.name(ofKey: $0.key) != nil && $0.key != Feature.pools.key
+          || Feature.name(ofKey: $0.key) != nil && !Feature.ofNATS.map(\.key).contains($0.key)
       }
       let wanted = (documents[bucket] ?? []).filter(isCopied)
       let stored = Dictionary(

@@ -33,6 +33,7 @@ extension Engine {
         "pools are \(usesPools ? "in use, but" : "not enabled, because") \(hazard). "
           + "See `millrace cluster status`")
     }
+    startRelocations(every: pools.options.surveyEvery / 5)
     pools.start(
       PoolPolicy(
         isEnabled: { [weak gate = catalog.features] in gate?.isEnabled(.pools) ?? false },

@@ -33,6 +33,8 @@ package enum Feature: String, CaseIterable, Sendable {
   case automaticCleanup = "lifecycle-2"
   /// Shards that share a NATS stream, whose records an earlier release would not find.
   case pools
+  /// Shards that an erasure has copied to a new log in NATS, whose records an earlier release would not find.
+  case relocation
   /// Streams with records in object storage, which an earlier release would treat as trimmed.
   case tiering
   /// Erased keys, whose records an earlier release would return, and their placeholders in frames.
@@ -46,7 +48,10 @@ package enum Feature: String, CaseIterable, Sendable {
 
   /// Whether logs use the feature too. Frames outlive the entries of their streams, so the marker is then kept while
   /// the server runs, and is deleted only by a single server that finds no use at startup.
-  var isInLogs: Bool { self == .lifecycle || self == .pools || self == .erasure }
+  var isInLogs: Bool { self == .lifecycle || self == .erasure || Self.ofNATS.contains(self) }
+
+  /// The features that describe only how one cluster's logs are stored, so backups and migrations omit their markers.
+  package static let ofNATS: [Feature] = [.pools, .relocation]
 
   /// The names of the features that this release supports.
   package static let names = Set(allCases.map(\.rawValue))

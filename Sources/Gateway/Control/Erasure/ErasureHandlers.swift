@@ -87,7 +87,9 @@ enum ErasureHandlers {
     let status = request.engine.erasureStatus(of: try request.stream())
     let all = status.map { $0.recent + $0.pending } ?? []
     let (shown, next) = page.cut(all.filter { $0.id < before }.reversed()) { String($0.id) }
-    request.respond(page, shown, next: next) { document($0, waitingFor: status?.waitingFor) }
+    request.respond(page, shown, next: next) {
+      document($0, waitingFor: status?.waitingFor, request.engine)
+    }
   }
 
   /// `GET /v1/streams/{stream}/erasures/{erasure}`.
@@ -102,7 +104,7 @@ enum ErasureHandlers {
   {
     if let id, let status = engine.erasureStatus(of: stream) {
       if let erasure = (status.recent + status.pending).first(where: { $0.id == id }) {
-        return document(erasure, waitingFor: status.waitingFor)
+        return document(erasure, waitingFor: status.waitingFor, engine)
       }
       // Erasures complete in order, so one that has left the history is done.
       let hasOlder = status.completedKeys > status.recent.reduce(0) { $0 + $1.keyCount }
@@ -116,15 +118,18 @@ enum ErasureHandlers {
         + "GET /v1/streams/\(stream.name)/erasures.")
   }
 
-  private static func document(_ erasure: ErasureStatus.Request, waitingFor: String?) -> JSONObject
-  {
+  private static func document(
+    _ erasure: ErasureStatus.Request, waitingFor: String?, _ engine: Engine
+  ) -> JSONObject {
     let isDone = erasure.completedAt != nil
     let reasons: [String] = isDone ? [] : [waitingFor].compactMap { $0 }
-    return [
+    var document: JSONObject = [
       "id": "\(erasure.id)", "state": .string(isDone ? "done" : "removing"),
       "key_count": .int(erasure.keyCount), "requested_at": .time(erasure.requestedAt),
       "completed_at": erasure.completedAt.map(JSONValue.time) ?? .null,
       "waiting_for": .array(reasons.map(JSONValue.string)),
     ]
+    document["warning"] = engine.erasureWarning.map(JSONValue.string)
+    return document
   }
 }

@@ -70,9 +70,9 @@ enum StreamHealth {
     guard let status = engine.erasureStatus(of: stream), let oldest = status.pending.first
     else { return nil }
     let elapsed = now - (status.startsBy ?? oldest.requestedAt)
-    // NATS cannot rewrite a message, so the bytes stay there until tiering or retention passes them.
+    // While a node cannot relocate shards, the bytes stay in NATS until tiering or retention passes them.
     let window: Duration? =
-      engine.isClustered
+      engine.erasureWarning != nil
       ? [stream.spec.tier?.local, stream.spec.retention.age].compactMap { $0 }.min() : .zero
     guard elapsed > (window.map { $0 + removalTimeMax } ?? .seconds(5)) else { return nil }
     return HealthProblem(
@@ -81,8 +81,8 @@ enum StreamHealth {
       message: "Erased records are unreadable, but their bytes are still stored after "
         + "\(HealthProblem.text(now - oldest.requestedAt)). \(status.waitingFor ?? "")",
       nextStep: window == nil
-        ? "The stream has no age limit, so NATS keeps the bytes. Turn on tiering, set a retention "
-          + "period, or trim the stream."
+        ? "The stream has no age limit, so NATS keeps the bytes. Upgrade every node, turn on "
+          + "tiering, set a retention period, or trim the stream."
         : "Fix the reported cause. The removal then continues automatically.")
   }
 }

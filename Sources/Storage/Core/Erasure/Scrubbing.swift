@@ -53,6 +53,8 @@ package enum ScrubFailure: Error {
   case retained(until: Offset?)
   case snapshotNotStored
   case purgeFailed(any Error)
+  /// The shard's relocation to a new log has not completed. The error's description has full sentences.
+  case relocation(any Error)
 
   // MARK: Object storage
 
@@ -85,6 +87,7 @@ extension ScrubFailure: CustomStringConvertible {
         + (end.map { "offset \($0)." } ?? "its tail.")
     case .snapshotNotStored: "NATS has not stored the state snapshot that precedes the purge."
     case .purgeFailed(let error): "NATS has not confirmed the purge: \(error)."
+    case .relocation(let error): "\(error)"
     case .bucket(let error): "The records may still be in the bucket: \(error)."
     }
   }

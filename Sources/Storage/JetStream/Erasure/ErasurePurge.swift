@@ -1,4 +1,4 @@
-// Removes erased records from NATS, which cannot rewrite a message, by purging them once they are trimmed.
+// Purges erased records from NATS once they are trimmed, while some node does not support relocation.
 import StorageCore
 import Wire
 

@@ -6,6 +6,8 @@ import Wire
 package struct ScanPosition: Sendable {
   package var offset: Offset
   fileprivate var sequence: UInt64
+  /// The log that `sequence` refers to.
+  fileprivate var log: ShardLogID
 }
 
 package enum ScanOutcome: Sendable {
@@ -56,13 +58,15 @@ final class RecordScan {
     guard let state = currentState() else { return }
     shard.lastUse = loop.time.monotonic
     let range = state.index.range(containing: from)
-    let start = start ?? ScanPosition(offset: range.offset, sequence: range.sequence)
+    let log = shard.locator.log
+    if self.start?.log != log { self.start = nil }
+    let start = self.start ?? ScanPosition(offset: range.offset, sequence: range.sequence, log: log)
     let validator = FetchValidator(
       shard: shard.id, names: shard.names, start: start.offset, first: sequence ?? start.sequence,
       last: state.sequence, tail: state.tail, fencedSequences: state.fencedSequences,
       isAfterGap: isAfterGap)
     let fetched = loop.executor.confine { [self] (outcome: FetchValidator.Outcome) in
-      handle(outcome, startingAt: start.offset)
+      if log == shard.locator.log { handle(outcome, startingAt: start.offset) } else { fetch() }
     }
     shard.messages.read(from: validator.first, snapshotsOnly: false, on: loop.reader) {
       fetched(validator.check($0))
@@ -78,7 +82,8 @@ final class RecordScan {
     case .noRecords(let next, let isAfterGap): fetch(at: next, isAfterGap: isAfterGap)
     case .run(let run, _):
       let bytes = run.messages.reduce(0) { $1.end > from ? $0 + $1.byteCount : $0 }
-      reply(.intact(upTo: ScanPosition(offset: run.end, sequence: run.next), bytes: bytes))
+      let end = ScanPosition(offset: run.end, sequence: run.next, log: shard.locator.log)
+      reply(.intact(upTo: end, bytes: bytes))
     case .gone(let end, _):
       retry(for: ReplicatedShardReader.gapTimeout, else: .missing(first..<end))
     case .missing(let corruption?):
@@ -95,7 +100,8 @@ final class RecordScan {
   }
 
   private func skip(to offset: Offset, at sequence: UInt64) {
-    (start, failingSince) = (ScanPosition(offset: offset, sequence: sequence), nil)
+    start = ScanPosition(offset: offset, sequence: sequence, log: shard.locator.log)
+    failingSince = nil
     fetch()
   }
 

@@ -5,15 +5,24 @@ import Wire
 package struct LogUsage: Sendable {
   var bytes: Int
   var subjectCount: Int
-  /// The last tokens of the requested subjects, if they are numbers. Sorted.
+  /// The numbers with which the last tokens of the requested subjects begin. Sorted.
   package var numbers: [UInt64]
+  /// The same tokens, if the log is a pool.
+  var logs: [ShardLogID]
+  /// Whether the requested subjects show that the log is a retired pool.
+  var isRetired: Bool
+  /// The servers whose replicas are unreachable or behind.
+  package var outdatedReplicas: [String] = []
   package var lastSequence: UInt64
 
   package init(bytes: Int, subjectCount: Int, subjects: [String], lastSequence: UInt64 = 0) {
     self.lastSequence = lastSequence
     self.bytes = bytes
     self.subjectCount = subjectCount
-    numbers = subjects.compactMap { $0.split(separator: ".").last.flatMap { UInt64($0) } }.sorted()
+    let tokens = subjects.sorted().compactMap { $0.split(separator: ".").last }
+    logs = tokens.compactMap { ShardLogID(token: $0) }
+    numbers = logs.map(\.shard.rawValue).sorted()
+    isRetired = tokens.contains { $0 == PoolID.retiredToken }
   }
 }
 

@@ -19,8 +19,9 @@ final class PoolDirectory: Sendable {
   }
   private struct State {
     var policy = PoolPolicy(isEnabled: { false }, isEligible: { _ in false })
-    /// The pools that exist and are registered.
+    /// The pools that exist, are registered and are not retired.
     var pools: [PoolID: Pool] = [:]
+    var retired: Set<PoolID> = []
     var measurements = 0
     var status = PoolStatus()
     /// The takeovers that wait for a survey, because no pool is available. At most one per shard.
@@ -41,7 +42,11 @@ final class PoolDirectory: Sendable {
   init(_ options: PoolOptions) { self.options = options }
 
   var policy: PoolPolicy { state.withLock { $0.policy } }
-  var all: [PoolID] { state.withLock { $0.pools.keys.ordered() } }
+  var all: [PoolID] { state.withLock { $0.retired.union($0.pools.keys).ordered() } }
+
+  func hasPool(after pool: PoolID) -> Bool {
+    state.withLock { $0.pools.keys.contains { $0 > pool } }
+  }
 
   func start(_ policy: PoolPolicy, requestSurvey: @escaping @Sendable () -> Void) {
     state.withLock { ($0.policy, $0.requestSurvey) = (policy, requestSurvey) }
@@ -121,6 +126,17 @@ final class PoolDirectory: Sendable {
     state.withLock { $0.pools[pool]?.isAvailable = false }
   }
 
+  /// Assigns nothing to `pools` any more, and has them replaced.
+  func retire(_ pools: [PoolID]) {
+    let (wereInUse, requestSurvey) = state.withLock { state -> (Bool, @Sendable () -> Void) in
+      let count = state.pools.count
+      state.retired.formUnion(pools)
+      for pool in pools { state.pools[pool] = nil }
+      return (state.pools.count < count, state.requestSurvey)
+    }
+    if wereInUse { requestSurvey() }
+  }
+
   func shouldMove(_ retainedBytes: Int, outOf pool: PoolID) -> Bool {
     guard retainedBytes >= options.moveBytes / 4 else { return false }
     return state.withLock { state in
@@ -143,7 +159,9 @@ final class PoolDirectory: Sendable {
   /// Replaces the list of pools. Returns those that need a measurement, and the `extra` least recently measured.
   func listed(_ pools: [PoolID], extra: Int) -> [PoolID] {
     state.withLock { state in
-      let known = pools.map { ($0, state.pools[$0] ?? Pool()) }
+      state.retired.formIntersection(pools)
+      let known = pools.filter { !state.retired.contains($0) }
+        .map { ($0, state.pools[$0] ?? Pool()) }
       state.pools = Dictionary(known) { first, _ in first }
       return known.ordered { $0.1.measuredAt < $1.1.measuredAt }.enumerated().compactMap {
         index, pool in
@@ -156,12 +174,13 @@ final class PoolDirectory: Sendable {
   func measured(_ pool: PoolID, _ usage: LogUsage?) {
     state.withLock { state in
       state.measurements += 1
+      guard !state.retired.contains(pool) else { return }
       if let usage { state.pools[pool] = Pool(shards: usage.subjectCount, bytes: usage.bytes) }
       state.pools[pool]?.isAvailable = usage != nil
       state.pools[pool]?.measuredAt = state.measurements
       if Invariants.isEnabled { state.checkInvariants() }
     }
-    if usage != nil { resumeWaiting(nil) }
+    if usage != nil, state.withLock({ $0.pools[pool] != nil }) { resumeWaiting(nil) }
   }
 
   /// Assigns pools to the waiting takeovers, or fails them with `error` if none is available.

@@ -14,5 +14,7 @@ extension PoolID {
 
   var log: ReplicatedLogName { ReplicatedLogName("\(Self.prefix)\(number)") }
   var allSubjects: String { "pool.\(number).*" }
-  func subject(of shard: ShardID) -> String { "pool.\(number).\(shard)" }
+  static let retiredToken = "retired"
+  var retiredSubject: String { "pool.\(number).\(Self.retiredToken)" }
+  func subject(of log: ShardLogID) -> String { "pool.\(number).\(log.token)" }
 }

@@ -5,7 +5,7 @@ import Wire
 
 /// Confined to the shard's executor. Fencing rests on two invariants:
 /// - Every append is conditional on the address of its predecessor in this one literal subject.
-/// - Only the deletion of the shard purges the newest message. An outdated condition could otherwise hold again.
+/// - Only the deletion of the log purges the newest message. An outdated condition could otherwise hold again.
 ///
 /// In addition, `hints` has at most `hintsMax` elements, its sequence numbers increase, and no hint points beyond the
 /// address after `head`. These invariants hold whatever NATS returns.
@@ -28,12 +28,12 @@ final class PoolSubject {
   /// Purging only the first epoch frame is not worth a request.
   private(set) var purgedBelow: UInt64 = 2
 
-  init(_ shard: ShardID, in pool: PoolID, logs: any ReplicatedLogs, on executor: any Executor) {
+  init(_ log: ShardLogID, in pool: PoolID, logs: any ReplicatedLogs, on executor: any Executor) {
     self.pool = pool
     self.logs = logs
     self.executor = executor
-    name = pool.subject(of: shard)
-    names = ShardLogNames(shard)
+    name = pool.subject(of: log)
+    names = ShardLogNames(log.shard)
   }
 
   /// The sequence number of the last pooled message, if the shard is known to have moved.

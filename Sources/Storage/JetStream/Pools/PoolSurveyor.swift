@@ -57,6 +57,14 @@ final class PoolSurveyor {
 
   /// Replies with the ID for a new pool, which is never that of a lost one.
   private func survey(extra: Int, reply: @escaping LogCallback<PoolID>) {
+    context.relocated.retiredPools(
+      reply: onLocalSuccess(else: reply) { [self] (retired: [PoolID]) in
+        pools.retire(retired)
+        survey(extra: extra, retired: retired, reply: reply)
+      })
+  }
+
+  private func survey(extra: Int, retired: [PoolID], reply: @escaping LogCallback<PoolID>) {
     // The registry is read first, so that a pool that another node creates meanwhile does not appear to be lost.
     context.registry.pools(
       reply: onLocalSuccess(else: reply) { [self] registered in
@@ -64,8 +72,9 @@ final class PoolSurveyor {
           prefix: "", on: executor,
           reply: executor.confine(else: reply) { [self] logs in
             let existing = Set(logs.compactMap { PoolID($0) })
-            publish(logs, unlisted: registered.filter { !existing.contains($0) })
-            let next = PoolID((existing.union(registered).max()?.number ?? 0) + 1)
+            publish(
+              logs, unlisted: registered.filter { !existing.contains($0) && !retired.contains($0) })
+            let next = PoolID((existing.union(registered + retired).max()?.number ?? 0) + 1)
             register(existing.subtracting(registered).ordered()) { [self] result in
               let usable = result.failure == nil ? existing : existing.intersection(registered)
               measure(pools.listed(usable.ordered(), extra: extra)) { _ in
@@ -142,14 +151,16 @@ final class PoolSurveyor {
   private func register(
     _ shard: ShardID, foundIn pools: [PoolID], run: UInt64, reply: @escaping LogCallback<Void>
   ) {
-    let subjects = pools.map { PoolSubject(shard, in: $0, logs: context.logs, on: executor) }
+    let subjects = pools.map {
+      PoolSubject(ShardLogID(shard), in: $0, logs: context.logs, on: executor)
+    }
     let add: (LogLocation) -> Void = { [self] location in
       context.registry.add(shard, at: location, run: run) { reply($0.map { _ in }) }
     }
     let choose: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
       let longest = subjects.max { $0.head.sequence < $1.head.sequence }!
       guard longest.head.sequence <= 1 else { return add(.pooled(longest.pool)) }
-      DedicatedLog(shard, context).exists(
+      DedicatedLog(ShardLogID(shard), context).exists(
         reply: executor.confine(else: reply) {
           add($0 ? .dedicated : .pooled(longest.pool))
         })

@@ -25,11 +25,13 @@ final class PooledLog: ShardMessages {
   private var queuedPurge: UInt64?
   /// Runs when the dedicated log may have been created after the shard's deletion.
   var removeAgain: (() -> Void)?
+  /// Whether a relocation is still writing the log. It then starts with an ordinary append, and does not move.
+  var isCopy = false
 
-  init(_ shard: ShardID, in pool: PoolID, _ context: LogContext) {
-    subject = PoolSubject(shard, in: pool, logs: context.logs, on: context.executor)
-    dedicated = DedicatedLog(shard, context)
-    self.shard = shard
+  init(_ log: ShardLogID, in pool: PoolID, _ context: LogContext) {
+    subject = PoolSubject(log, in: pool, logs: context.logs, on: context.executor)
+    dedicated = DedicatedLog(log, context)
+    shard = log.shard
     self.context = context
   }
 
@@ -58,7 +60,7 @@ final class PooledLog: ShardMessages {
     if let continuation { return continuation.append(append, reply: reply) }
     if isHead(append) { return executor.deliver(.success(subject.head.sequence), to: reply) }
     guard case .last(let expected) = append.expectation else { return claim(append, reply: reply) }
-    guard expected == subject.head.sequence, expected > 0 else {
+    guard expected == subject.head.sequence, expected > 0 || isCopy else {
       return executor.deliver(.failure(.sequenceMoved), to: reply)
     }
     guard case .prepared = move else {
@@ -122,7 +124,7 @@ final class PooledLog: ShardMessages {
   // MARK: Moving
 
   private var isMoveDue: Bool {
-    context.pools.shouldMove(subject.retainedBytes, outOf: pool)
+    !isCopy && removeAgain == nil && context.pools.shouldMove(subject.retainedBytes, outOf: pool)
       && context.pools.policy.isEligible(shard)
   }
 

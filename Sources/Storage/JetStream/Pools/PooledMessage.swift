@@ -14,7 +14,7 @@ package struct PooledMessage: Sendable {
 
   /// "MRP1" read as a little-endian integer.
   private static let magic: UInt32 = 0x3150_524d
-  static let headerBytes = 33
+  package static let headerBytes = 33
   /// About what NATS stores in addition to a payload, including this header.
   private static let overheadBytes = 256
 

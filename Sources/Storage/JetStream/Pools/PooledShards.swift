@@ -35,7 +35,7 @@ struct PooledShards: LogPools {
     guard let shard = loops[Int(id.rawValue % UInt64(loops.count))].value.shards[id] else {
       return false
     }
-    return shard.locator.isInPool && !shard.isInactive
+    return shard.locator.isInPool && !shard.isInactive && shard.job == nil
       && context.time.monotonic - shard.lastUse >= options.idleAfter
   }
 
@@ -51,11 +51,12 @@ struct PooledShards: LogPools {
   /// reported as lost instead of empty if a suspended node still adds it to the catalog.
   func removeOrphan(_ shard: ShardID, from pool: PoolID) {
     context.purges.value.add { reply in
-      context.logs.remove(
-        ShardLogNames(shard).log, on: executor,
-        reply: executor.confine(else: reply) {
-          context.logs.purgeAll(pool.log, subject: pool.subject(of: shard), on: executor) {
-            result in
+      let former = FormerLogs(shard, context)
+      former.find(
+        in: [pool],
+        reply: onLocalSuccess(else: reply) { (found: FormerLogs.Found) in
+          // The subjects go last, because only they make the reconciler try again.
+          former.remove(found.places.reversed()) { result in
             if result.failure == nil { directory.update { $0.orphansRemoved += 1 } }
             reply(result)
           }

@@ -1,0 +1,88 @@
+// Moves this node's shards out of the pools that erasures have retired (docs/decisions/055-relocation.md).
+import Wire
+
+/// Every node has one. It sends no requests until the cluster has relocated a shard.
+struct PoolEvacuator: Sendable {
+  private typealias Entry = (shard: Shard, pool: PoolID)
+  private static let shardsAtOnce = 4
+
+  weak let engine: Engine?
+  let interval: Duration
+  /// The reasons that the previous round has logged.
+  var reported: Set<String> = []
+
+  func schedule() {
+    guard let engine, !engine.hasStopped else { return }
+    engine.lanes[0].schedule(after: interval) { runRound() }
+  }
+
+  private func runRound() {
+    guard let engine, !engine.hasStopped, let store = engine.replicatedStore,
+      let index = engine.services.cluster?.shards
+    else { return }
+    guard engine.catalog.features.isEnabled(.relocation) else { return schedule() }
+    store.surveyRetiredPools { remaining in
+      let owned: [Entry] = remaining.compactMap { id, pool in
+        guard let shard = index[id]?.shard, engine.home(of: shard) == .here else { return nil }
+        return (shard, pool)
+      }
+      gatherInBatches(
+        owned, of: Self.shardsAtOnce, on: { $0.shard.executor },
+        each: { (entry: Entry, reply: @escaping @Sendable (String?) -> Void) in
+          entry.shard.executor.execute { Self.evacuate(entry, engine, store, reply: reply) }
+        }, then: { finishRound($0) })
+    }
+  }
+
+  /// Replies with the reason that the shard is still in the pool, or with nil.
+  private static func evacuate(
+    _ entry: Entry, _ engine: Engine, _ store: JetStreamStore,
+    reply: @escaping @Sendable (String?) -> Void
+  ) {
+    let (shard, pool) = entry
+    let finish: @Sendable (ScrubOutcome) -> Void = { outcome in
+      guard case .waiting(let failure) = outcome else { return reply(nil) }
+      reply("shard \(shard.id) has not left the retired pool \(pool.number) yet. \(failure)")
+    }
+    guard !shard.isRemoved, engine.home(of: shard) == .here else { return reply(nil) }
+    engine.owner(of: shard).whenOpen { opened in
+      if let error = opened.failure { return finish(.waiting(.openFailed(error))) }
+      store.evacuate(shard.id, from: pool, reply: finish)
+    }
+  }
+
+  private func finishRound(_ reasons: [String?]) {
+    var next = self
+    next.reported = Set(reasons.compactMap { $0 })
+    if let reason = next.reported.subtracting(reported).min() { engine?.services.notice(reason) }
+    next.schedule()
+  }
+}
+
+extension Engine {
+  /// Call this before any shard is opened.
+  func startRelocations(every interval: Duration) {
+    let policy = RelocationPolicy(
+      isEnabled: { [weak gate = catalog.features] in gate?.isEnabled(.relocation) ?? false },
+      enable: { [weak gate = catalog.features] executor, reply in
+        guard let gate else { return reply(.failed("the node is stopping")) }
+        let enabled: Catalog.Reply<Void> = { result in
+          guard case .failure(let error) = result else { return reply(nil) }
+          reply(error.unsupportedFeature.map { .unsupported($0) } ?? .failed("\(error)"))
+        }
+        gate.enable([.relocation], on: executor, reply: enabled) { $0(.success(())) }
+      })
+    replicatedStore?.startRelocations(policy)
+    PoolEvacuator(engine: self, interval: interval).schedule()
+  }
+
+  /// A sentence for the status of erasures while they can only purge records from NATS, or nil.
+  package var erasureWarning: String? {
+    let nodes = services.cluster?.lastView?.nodes ?? []
+    let old = nodes.filter { !$0.features.contains(Feature.relocation.rawValue) }
+    guard !old.isEmpty, !catalog.features.isEnabled(.relocation) else { return nil }
+    return "The bytes can remain in the files of NATS, because some nodes run an earlier version "
+      + "of Millrace. Upgrade \(old.map(\.id.text).joined(separator: ", ")), and then erase the "
+      + "keys again."
+  }
+}

@@ -1,0 +1,167 @@
+"""An erasure copies shards to new logs, so that the files of NATS lose the erased bytes and nothing else."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import itertools
+import json
+import pathlib
+import threading
+from typing import Any
+
+import pytest
+
+from asking import is_whole, until
+from pooled import SMALL_POOLS, ModelStream, NodeClient, log_bytes, new_cluster, restart, send
+from support.earlier_release import BEFORE, earlier_release_has, needs_earlier_release
+from support.erased_stream import AT_ONCE, ENVELOPE, ErasedStream, file_contents
+from test_online_backup import command, restored
+
+
+def traces(cluster: Any, stream: ErasedStream) -> list[str]:
+    return stream.traces(itertools.chain.from_iterable(file_contents(server.data) for server in cluster.servers))
+
+
+def copies(cluster: Any) -> list[str]:
+    """Returns the dedicated logs that are copies, whose names have two more numbers than the original's."""
+    return [name for name in log_bytes(cluster, "shard") if name.count("_") == 5]
+
+
+@pytest.mark.long
+def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp_path: pathlib.Path) -> None:
+    with (new_cluster(*AT_ONCE, *SMALL_POOLS, nodes=3, is_replicated=True) as cluster,
+          concurrent.futures.ThreadPoolExecutor() as pool):
+        cluster.start()
+        until(lambda: is_whole(cluster), "all nodes serve")
+        wide = ErasedStream(NodeClient(cluster["n1"]), "wide", 2, retention={"age": None})
+        owner = cluster.owner("wide")
+        node = next(node for node in cluster.nodes if node is not owner)
+        wide.server = NodeClient(node)
+        small = ErasedStream(wide.server, "small", retention={"age": None})
+        neighbours = [ModelStream(node, f"neighbour{number}") for number in range(6)]
+        for neighbour in neighbours:
+            neighbour.append(node)
+        neighbours[0].grow_until_moved(node)
+        for _ in range(40):
+            wide.append("ada", "bob", size=200_000)
+        for stream, shard in ((wide, 1), (small, 0)):
+            stream.append("ada", "bob", shard=shard)
+            stream.append("bob", "cleo", shard=shard)
+            stream.trim(shard, 2)
+        small.append("ada", "bob")
+        is_over = threading.Event()
+
+        def keep_appending() -> None:
+            while not is_over.is_set():
+                wide.append("bob")
+                for neighbour in neighbours[:3]:
+                    neighbour.append(node)
+
+        erasures = {stream: stream.erase("ada") for stream in (wide, small)}
+        appender = pool.submit(keep_appending)
+        try:
+            # The test stays valid if a slow machine misses the moment and kills the owner after the copy.
+            until(lambda: len(copies(cluster)) >= 2, "the copies have started")
+            restart(cluster, owner)
+            for stream, erasure in erasures.items():
+                stream.wait_done(erasure)
+                assert traces(cluster, stream) == []
+        finally:
+            is_over.set()
+        appender.result()
+
+        shards = [name.split("_")[3] for name in log_bytes(cluster, "shard")]
+        assert len(shards) == len(set(shards)), "a former log or an abandoned copy is left"
+        assert any(b"tag-wide-0-1." in data for _, data in file_contents(cluster["s1"].data))
+        restart(cluster, *cluster.nodes)
+        until(lambda: is_whole(cluster), "all nodes serve")
+        for reader, stream in itertools.product(cluster.nodes, erasures):
+            stream.server = NodeClient(reader)
+            stream.check()
+        # The idempotency key of a trimmed request is only in the state snapshot.
+        headers = {**ENVELOPE, "Idempotency-Key": "0-0"}
+        repeated = small.call("POST", "/shards/0/records", {"records": small.records[0][:2]}, headers)
+        assert repeated["ranges"][0]["start"] == "0"
+        for neighbour in neighbours:
+            neighbour.append(node)
+            neighbour.check(node)
+        assert not json.loads(command("verify", "--json", "--url", node.url).stdout)["findings"]
+        assert "pool_missing" not in str(send(node, "GET", "/v1/problems"))
+        assert command("backup", tmp_path / "backup.tar", "--url", node.url).returncode == 0
+        send(node, "DELETE", wide.path)
+        send(node, "DELETE", neighbours[0].path)
+        until(lambda: not copies(cluster), "the copies are deleted with their streams")
+    with restored(tmp_path / "backup.tar") as cluster:
+        [node] = cluster.nodes
+        assert "relocation" not in send(node, "GET", "/v1/cluster")["features"]
+        for stream in erasures:
+            stream.server = NodeClient(node)
+            stream.check()
+        for neighbour in neighbours:
+            neighbour.check(node)
+
+
+def test_only_shards_with_a_match_are_copied_and_only_while_nats_has_space() -> None:
+    with new_cluster(*AT_ONCE) as cluster:
+        text = cluster.configuration.read_text()
+        cluster.configuration.write_text(text.replace("sync_interval", "max_file_store: 8MB, sync_interval"))
+        [node] = cluster.start().nodes
+        stream = ErasedStream(NodeClient(node), shards=2)
+        stream.append("bob", shard=1)
+        stream.wait_done(stream.erase("nobody"))
+        assert "relocation" not in send(node, "GET", "/v1/cluster")["features"]
+        for _ in range(10):
+            stream.append("ada", "bob", size=200_000)
+        erasure = stream.erase("ada")
+        stream.wait_blocked(erasure, "NATS has no space for a copy")
+        stream.append("bob", size=200_000)
+        stream.trim(0, 16)
+        stream.wait_done(erasure)
+        assert traces(cluster, stream) == [] and len(copies(cluster)) == 1
+        stream.check()
+
+
+@pytest.mark.long
+def test_a_former_log_is_kept_while_one_of_its_replicas_is_down() -> None:
+    with new_cluster(*AT_ONCE, *SMALL_POOLS, is_replicated=True) as cluster:
+        [node] = cluster.start().nodes
+        stream = ErasedStream(NodeClient(node))
+        # This creates the logs that a relocation needs, which NATS cannot do while a server is down.
+        stream.append("bob")
+        stream.wait_done(stream.erase("bob"))
+        until(lambda: len(log_bytes(cluster, "pool")) >= 2, "a spare pool exists")
+        stream.append("ada", "cleo")
+        cluster["s3"].kill()
+        until(lambda: "s3" in str(node.call("GET", "/readyz")[1]), "the node misses the server")
+        erasure = stream.erase("ada")
+        stream.wait_blocked(erasure, "Check s3.")
+        stream.append("cleo")
+        cluster["s3"].start()
+        stream.wait_done(erasure)
+        until(lambda: not traces(cluster, stream), "every server has applied the deletion")
+        stream.check()
+
+
+@needs_earlier_release
+def test_records_are_only_purged_until_every_node_is_upgraded() -> None:
+    if not earlier_release_has("erasure"):
+        pytest.skip("applies only to an earlier release that has erasure")
+    with new_cluster(*AT_ONCE, *SMALL_POOLS, nodes=3) as cluster:
+        node, old = cluster["n1"], cluster["n3"]
+        current, old.binary = old.binary, BEFORE
+        cluster.start()
+        until(lambda: is_whole(cluster), "all nodes serve")
+        streams = (ErasedStream(NodeClient(node), f"s{number}", retention={"age": None}) for number in itertools.count())
+        stream = next(stream for stream in streams if cluster.owner(stream.name) is not old)
+        stream.append("ada", "bob")
+        first = stream.erase("ada")
+        stream.wait_blocked(first, "node n3 runs an earlier version")
+        until(lambda: "erasure_stuck" in str(send(node, "GET", "/v1/problems")), "the erasure is listed as a problem")
+        stream.trim(0, 2)
+        stream.wait_done(first)
+        assert "Upgrade n3" in stream.status(first)["warning"]
+        old.binary = current
+        restart(cluster, old)
+        until(lambda: "warning" not in stream.status(first), "the upgrade is known")
+        stream.wait_done(stream.erase("ada"))
+        assert traces(cluster, stream) == []
