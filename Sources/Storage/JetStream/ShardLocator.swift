@@ -47,8 +47,11 @@ final class ShardLocator {
 
   /// - Parameter target: the log that the copy was written to, if this node wrote it.
   func follow(_ relocation: Relocation, through target: (any ShardMessages)? = nil) {
-    // This stops the queued purges of the former log.
-    pooled?.removeAgain = {}
+    // This stops the queued purges of the former log, and deletes the log of a move that was still being prepared.
+    let unused = target != nil && isInPool ? [FormerLogs.Place(log: log, pool: nil)] : []
+    pooled?.removeAgain = { [former = FormerLogs(shard, context), context] in
+      context.purges.value.add { former.remove(unused, reply: $0) }
+    }
     self.relocation = relocation
     adopt(relocation.pool.map { target as? PooledLog ?? PooledLog(log, in: $0, context) })
     pooled?.isCopy = false
@@ -121,10 +124,11 @@ final class ShardLocator {
     // The original log must not reappear after a relocation, and only a write proves that there was none.
     let confirmed: LogCallback<RelocationRegistry.Entry> = { [self] result in
       guard relocation == nil else { return reply(.success(())) }
-      if let error = result.failure { return reply(.failure(error)) }
+      if let error = result.failure, error != .noLog { return reply(.failure(error)) }
       create(with: first, reply: reply)
     }
-    context.relocated.update(shard, run: run &+ creations, reply: confirmed) { entry in
+    context.relocated.update(shard, run: run &+ creations, mayCreate: false, reply: confirmed) {
+      entry in
       entry.relocation == nil ? nil : .undecided("the shard was copied to a new log")
     }
   }

@@ -13,7 +13,6 @@ import pytest
 
 from asking import is_whole, until
 from pooled import SMALL_POOLS, ModelStream, NodeClient, log_bytes, new_cluster, restart, send
-from support.earlier_release import BEFORE, earlier_release_has, needs_earlier_release
 from support.erased_stream import AT_ONCE, ENVELOPE, ErasedStream, file_contents
 from test_online_backup import command, restored
 
@@ -34,7 +33,7 @@ def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp
         cluster.start()
         until(lambda: is_whole(cluster), "all nodes serve")
         wide = ErasedStream(NodeClient(cluster["n1"]), "wide", 2, retention={"age": None})
-        owner = cluster.owner("wide")
+        owner, first_shard = cluster.owner("wide"), wide.call("GET", "")["incarnation"]
         node = next(node for node in cluster.nodes if node is not owner)
         wide.server = NodeClient(node)
         small = ErasedStream(wide.server, "small", retention={"age": None})
@@ -61,7 +60,7 @@ def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp
         appender = pool.submit(keep_appending)
         try:
             # The test stays valid if a slow machine misses the moment and kills the owner after the copy.
-            until(lambda: len(copies(cluster)) >= 2, "the copies have started")
+            until(lambda: any(f"_shard_{first_shard}_" in name for name in copies(cluster)), "the copy has started")
             restart(cluster, owner)
             for stream, erasure in erasures.items():
                 stream.wait_done(erasure)
@@ -140,28 +139,3 @@ def test_a_former_log_is_kept_while_one_of_its_replicas_is_down() -> None:
         stream.wait_done(erasure)
         until(lambda: not traces(cluster, stream), "every server has applied the deletion")
         stream.check()
-
-
-@needs_earlier_release
-def test_records_are_only_purged_until_every_node_is_upgraded() -> None:
-    if not earlier_release_has("erasure"):
-        pytest.skip("applies only to an earlier release that has erasure")
-    with new_cluster(*AT_ONCE, *SMALL_POOLS, nodes=3) as cluster:
-        node, old = cluster["n1"], cluster["n3"]
-        current, old.binary = old.binary, BEFORE
-        cluster.start()
-        until(lambda: is_whole(cluster), "all nodes serve")
-        streams = (ErasedStream(NodeClient(node), f"s{number}", retention={"age": None}) for number in itertools.count())
-        stream = next(stream for stream in streams if cluster.owner(stream.name) is not old)
-        stream.append("ada", "bob")
-        first = stream.erase("ada")
-        stream.wait_blocked(first, "node n3 runs an earlier version")
-        until(lambda: "erasure_stuck" in str(send(node, "GET", "/v1/problems")), "the erasure is listed as a problem")
-        stream.trim(0, 2)
-        stream.wait_done(first)
-        assert "Upgrade n3" in stream.status(first)["warning"]
-        old.binary = current
-        restart(cluster, old)
-        until(lambda: "warning" not in stream.status(first), "the upgrade is known")
-        stream.wait_done(stream.erase("ada"))
-        assert traces(cluster, stream) == []

@@ -188,7 +188,8 @@ package final class SimReplicatedLogs: MeasurableLogs {
   package func remove(
     _ log: ReplicatedLogName, on executor: any Executor, reply: @escaping Reply<Void>
   ) {
-    request(on: executor, isLate: true, reply: reply) { servers, _ in
+    // Some tests create an original log again after they have removed it.
+    request(on: executor, isLate: ShardLogID(log)?.number != 0, reply: reply) { servers, _ in
       servers.remove(log.text)
       return .success(())
     }

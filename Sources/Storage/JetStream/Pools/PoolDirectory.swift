@@ -126,6 +126,12 @@ final class PoolDirectory: Sendable {
     state.withLock { $0.pools[pool]?.isAvailable = false }
   }
 
+  /// Whether another pool is available, or the limit of one pool prevents that.
+  func canSpare(_ pool: PoolID) -> Bool {
+    options.poolsMax == 1
+      || state.withLock { state in state.pools.contains { $0.key != pool && $0.value.isAvailable } }
+  }
+
   /// Assigns nothing to `pools` any more, and has them replaced.
   func retire(_ pools: [PoolID]) {
     let (wereInUse, requestSurvey) = state.withLock { state -> (Bool, @Sendable () -> Void) in

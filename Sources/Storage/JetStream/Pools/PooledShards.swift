@@ -51,16 +51,10 @@ struct PooledShards: LogPools {
   /// reported as lost instead of empty if a suspended node still adds it to the catalog.
   func removeOrphan(_ shard: ShardID, from pool: PoolID) {
     context.purges.value.add { reply in
-      let former = FormerLogs(shard, context)
-      former.find(
-        in: [pool],
-        reply: onLocalSuccess(else: reply) { (found: FormerLogs.Found) in
-          // The subjects go last, because only they make the reconciler try again.
-          former.remove(found.places.reversed()) { result in
-            if result.failure == nil { directory.update { $0.orphansRemoved += 1 } }
-            reply(result)
-          }
-        })
+      FormerLogs(shard, context).removeAll(in: [pool]) { result in
+        if result.failure == nil { directory.update { $0.orphansRemoved += 1 } }
+        reply(result)
+      }
     }
   }
 }

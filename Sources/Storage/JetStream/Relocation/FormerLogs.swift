@@ -64,10 +64,11 @@ struct FormerLogs {
     }
   }
 
-  /// Removes the places in order, so that a subject that `find` has listed goes before the log that continues it.
+  /// Removes the subjects last, because only a subject that is left in a pool makes the cluster try again.
   func remove(_ places: [Place], reply: @escaping LogCallback<Void>) {
     guard !places.isEmpty else { return executor.deliver(.success(()), to: reply) }
-    inBatches(places[...], of: 1, reply: reply) { place, done in
+    let ordered = places.filter { $0.pool == nil } + places.filter { $0.pool != nil }
+    inBatches(ordered[...], of: 1, reply: reply) { place, done in
       if let pool = place.pool {
         context.logs.purgeAll(
           pool.log, subject: pool.subject(of: place.log), on: executor, reply: done)

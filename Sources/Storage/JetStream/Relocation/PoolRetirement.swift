@@ -16,7 +16,26 @@ struct PoolRetirement {
 
   private var executor: any Executor { context.executor }
 
-  func retire(_ pool: PoolID, reply: @escaping LogCallback<Void>) {
+  /// Replies with nil once the pool is retired. New shards must still have a pool afterwards, and NATS cannot create
+  /// one while a server is down or the account is at its limit.
+  func begin(_ pool: PoolID, reply: @escaping LogCallback<RelocationStatus?>) {
+    list(
+      pool,
+      reply: onLocalSuccess(else: reply) { (usage: LogUsage?) in
+        guard let usage, !usage.isRetired else { return reply(.success(nil)) }
+        guard usage.outdatedReplicas.isEmpty else {
+          return reply(
+            .success(.replicasBehind(log: pool.log.text, servers: usage.outdatedReplicas)))
+        }
+        guard context.pools.canSpare(pool) else {
+          let reason = context.pools.status.failure ?? "no other pool is available yet"
+          return reply(.failure(.undecided(reason)))
+        }
+        retire(pool) { reply($0.map { _ in nil }) }
+      })
+  }
+
+  private func retire(_ pool: PoolID, reply: @escaping LogCallback<Void>) {
     let marked: LogCallback<UInt64> = { result in
       let isMarked = result.failure == .sequenceMoved || result.failure == .noLog
       reply(isMarked ? .success(()) : result.map { _ in })

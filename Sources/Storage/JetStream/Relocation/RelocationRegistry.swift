@@ -58,9 +58,10 @@ struct RelocationRegistry {
   /// Replaces the entry if it has not changed since it was read, and replies with the new one. Fails with
   /// `.sequenceMoved` otherwise.
   /// - Parameter run: a unique random number.
+  /// - Parameter mayCreate: false to fail with `.noLog` if the registry does not exist yet.
   /// - Parameter change: returns an error to leave the entry unchanged.
   func update(
-    _ shard: ShardID, run: UInt64, reply: @escaping LogCallback<Entry>,
+    _ shard: ShardID, run: UInt64, mayCreate: Bool = true, reply: @escaping LogCallback<Entry>,
     change: @escaping (inout Entry) -> ReplicatedLogError?
   ) {
     entry(
@@ -72,7 +73,7 @@ struct RelocationRegistry {
         if let relocation = entry.relocation { text += "\n" + relocation.text }
         let subject = Self.subject(shard)
         append(
-          text, to: subject, after: found.revision, run: run,
+          text, to: subject, after: found.revision, run: run, mayCreate: mayCreate,
           reply: onLocalSuccess(else: reply) { (revision: UInt64) in
             if found.revision > 0 {
               context.logs.purge(Self.log, subject: subject, below: revision, on: executor) { _ in }

@@ -77,13 +77,18 @@ final class ShardRelocator {
       guard job.checkRoom(for: job.state.summary.bytes) else { return }
       if case .leave = job.goal { return choosePool(after: pools) }
       // An abandoned copy may have left the records in another pool than the current one.
-      job.request(
-        "retire the shard's pool",
-        { [self] reply in
-          inBatches(pools[...], reply: reply) { self.retirement.retire($0, reply: $1) }
-        },
-        then: { [self] (_: Void) in choosePool(after: pools) })
+      retire(pools[...]) { [self] in choosePool(after: pools) }
     }
+  }
+
+  private func retire(_ pools: ArraySlice<PoolID>, then next: @escaping () -> Void) {
+    guard let pool = pools.first else { return next() }
+    job.request(
+      "retire the log \(pool.log.text)", { [self] in retirement.begin(pool, reply: $0) },
+      then: { [self] (obstacle: RelocationStatus?) in
+        if let obstacle { return job.fail(obstacle) }
+        retire(pools.dropFirst(), then: next)
+      })
   }
 
   private func enable() {

@@ -1,0 +1,37 @@
+"""A cluster copies no shard for an erasure while one of its nodes could not find the copy."""
+
+from __future__ import annotations
+
+import itertools
+
+import pytest
+
+from asking import is_whole, until
+from pooled import SMALL_POOLS, NodeClient, new_cluster, restart, send
+from support.earlier_release import BEFORE, earlier_release_has, needs_earlier_release
+from support.erased_stream import AT_ONCE, ErasedStream, file_contents
+
+
+@needs_earlier_release
+def test_records_are_only_purged_until_every_node_is_upgraded() -> None:
+    if not earlier_release_has("erasure"):
+        pytest.skip("applies only to an earlier release that has erasure")
+    with new_cluster(*AT_ONCE, *SMALL_POOLS, nodes=3) as cluster:
+        node, old = cluster["n1"], cluster["n3"]
+        current, old.binary = old.binary, BEFORE
+        cluster.start()
+        until(lambda: is_whole(cluster), "all nodes serve")
+        streams = (ErasedStream(NodeClient(node), f"s{number}", retention={"age": None}) for number in itertools.count())
+        stream = next(stream for stream in streams if cluster.owner(stream.name) is not old)
+        stream.append("ada", "bob")
+        first = stream.erase("ada")
+        stream.wait_blocked(first, "node n3 runs an earlier version")
+        until(lambda: "erasure_stuck" in str(send(node, "GET", "/v1/problems")), "the erasure is listed as a problem")
+        stream.trim(0, 2)
+        stream.wait_done(first)
+        assert "Upgrade n3" in stream.status(first)["warning"]
+        old.binary = current
+        restart(cluster, old)
+        until(lambda: "warning" not in stream.status(first), "the upgrade is known")
+        stream.wait_done(stream.erase("ada"))
+        assert stream.traces(file_contents(cluster["s1"].data)) == []
