@@ -1,7 +1,8 @@
-// The interface of a store that cannot rewrite records, and so removes erased ones only after a trim.
+// The interface of a store that may be able to remove erased records only after a trim.
 import Wire
 
 package protocol PurgingStore: ScrubbingStore {
-  /// The offset below which `scrub` can remove every record, or nil if the shard is not open. *(shard's executor)*
+  /// The offset below which `scrub` can remove every record, or nil if the shard is not open or no trim is needed.
+  /// *(shard's executor)*
   func retainedFrom(_ shard: ShardID) -> Offset?
 }

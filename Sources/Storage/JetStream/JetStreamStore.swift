@@ -4,7 +4,7 @@ import Synchronization
 import Wire
 
 /// A shard's state is known only after it is opened here, so `recovered` is empty and only the owner can read.
-public final class JetStreamStore: LogStore, PoolingStore, PurgingStore {
+public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, RelocatingStore {
   private let logs: any ReplicatedLogs
   private let options: JetStreamOptions
   private let loops: [Confined<StoreLoop>]
@@ -176,7 +176,6 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore {
 
   // MARK: Erasure
 
-  /// Call this before any shard is opened. Until then, erased records are only purged once they are trimmed.
   package func startRelocations(_ policy: RelocationPolicy) {
     pooled.context.relocations.start(policy)
   }
@@ -194,13 +193,10 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore {
     _ shard: ShardID, before end: Offset, reply: @escaping @Sendable (ScrubOutcome) -> Void
   ) { run(.removeTrimmed(before: end), in: shard, reply: reply) }
 
-  /// Removes the messages of an open shard from a retired pool. The caller repeats the call until it is done.
-  /// *(shard's executor; replies there)*
   package func evacuate(
     _ shard: ShardID, from pool: PoolID, reply: @escaping @Sendable (ScrubOutcome) -> Void
   ) { run(.leave(pool), in: shard, reply: reply) }
 
-  /// Deletes the retired pools that are empty, and replies on any executor with the shards in the others.
   package func surveyRetiredPools(
     reply: @escaping @Sendable ([(shard: ShardID, pool: PoolID)]) -> Void
   ) {

@@ -44,6 +44,8 @@ enum LogRequest: Sendable {
   case create
   /// Adds the log to the `CreatedLogRegistry`.
   case register
+  /// Fails unless the `RelocationRegistry` proves that the shard is still in its original log.
+  case confirm
   case append(LogAppend)
   /// Reads the last message of the snapshot subject.
   case lastSnapshot
@@ -74,6 +76,7 @@ enum LogReply: Sendable {
   case wasCreated(Result<Bool, ReplicatedLogError>)
   case created(Result<Void, ReplicatedLogError>)
   case registered(Result<Void, ReplicatedLogError>)
+  case confirmed(Result<Void, ReplicatedLogError>)
   case appended(Result<UInt64, ReplicatedLogError>)
   case lastSnapshot(Result<LoggedMessage?, ReplicatedLogError>)
   case messages(Result<[LoggedMessage], ReplicatedLogError>)

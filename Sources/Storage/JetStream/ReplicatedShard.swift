@@ -113,15 +113,14 @@ final class ReplicatedShard {
       id, epoch: epoch, names: names, known: writer?.state, run: loop.random.next(),
       lostAfter: loop.options.lostAfter, now: loop.time.now, monotonic: loop.time.monotonic)
     core.isCopy = locator.relocation != nil
+    core.mayBeRecreated = !core.isCopy && loop.context.relocations.isEnabled
     return core
   }
 
   private func advanceTakeover(_ reply: LogReply) {
     if let name = locator.messages?.name { takeover!.core.logName = name }
     switch takeover!.core.receive(reply, now: loop.time.monotonic) {
-    case .request(let request):
-      // A node that was paused may have created the original log again after its deletion.
-      if case .registered = reply { issueUnlessRelocated(request) } else { issue(request) }
+    case .request(let request): issue(request)
     case .relocated(let relocation): follow(relocation)
     case .failed(let error):
       loop.counters.failedTakeovers.add(1)
@@ -347,6 +346,7 @@ final class ReplicatedShard {
     switch request {
     case .wasCreated: locator.wasCreated { deliver(.wasCreated($0)) }
     case .register: locator.register { deliver(.registered($0)) }
+    case .confirm: locator.confirm { deliver(.confirmed($0)) }
     case .create: locator.create { deliver(.created($0)) }
     case .append(let append): admit(append) { deliver(.appended($0)) }
     case .lastSnapshot: messages.lastSnapshot { deliver(.lastSnapshot($0)) }

@@ -11,7 +11,7 @@ final class ShardLocator {
   private let shard: ShardID
   private let context: LogContext
   private let run: UInt64
-  private var creations: UInt64 = 0
+  private var confirmations: UInt64 = 0
   /// Nil while the shard is thought to be in its original log.
   private(set) var relocation: Relocation?
   private(set) var messages: (any ShardMessages)?
@@ -120,16 +120,22 @@ final class ShardLocator {
     let first = firstAppend.take()
     candidate = nil
     guard context.relocations.isEnabled else { return create(with: first, reply: reply) }
-    creations += 1
-    // The original log must not reappear after a relocation, and only a write proves that there was none.
-    let confirmed: LogCallback<RelocationRegistry.Entry> = { [self] result in
-      guard relocation == nil else { return reply(.success(())) }
-      if let error = result.failure, error != .noLog { return reply(.failure(error)) }
-      create(with: first, reply: reply)
+    confirm(
+      reply: onLocalSuccess(else: reply) { [self] in
+        if relocation == nil { create(with: first, reply: reply) } else { reply(.success(())) }
+      })
+  }
+
+  /// Fails if the shard was relocated. Only a write proves that it was not, because a lookup can be outdated.
+  func confirm(reply: @escaping LogCallback<Void>) {
+    // This locator has just registered the shard, and its appends depend on the address of its first message.
+    if candidate != nil, candidate === pooled { return executor.deliver(.success(()), to: reply) }
+    confirmations += 1
+    let written: LogCallback<RelocationRegistry.Entry> = { result in
+      reply(result.failure == .noLog ? .success(()) : result.map { _ in })
     }
-    context.relocated.update(shard, run: run &+ creations, mayCreate: false, reply: confirmed) {
-      entry in
-      entry.relocation == nil ? nil : .undecided("the shard was copied to a new log")
+    context.relocated.update(shard, run: run &+ confirmations, mayCreate: false, reply: written) {
+      $0.relocation == nil ? nil : .undecided("the shard was copied to a new log")
     }
   }
 

@@ -30,6 +30,7 @@ struct ShardTakeover {
     /// Reading the parts of a snapshot, up to the message `last`.
     case gathering(first: UInt64, last: UInt64, next: UInt64, decoder: SnapshotDecoder, parts: Int)
     case replaying
+    case confirming
   }
 
   let epoch: Epoch
@@ -38,6 +39,8 @@ struct ShardTakeover {
   var logName: String
   /// Whether the log is a copy. Its frames lack the trims and the deduplication state, which only its snapshot has.
   var isCopy = false
+  /// Whether the log may be an original that a paused node has created again after the shard's relocation.
+  var mayBeRecreated = false
   private let lostAfter: Duration
   private var state: ShardLogState
   private var stage = Stage.claiming
@@ -98,6 +101,9 @@ struct ShardTakeover {
     case (.lastSnapshot(let result), .seekingSnapshot): return found(result, now)
     case (.messages(let result), .gathering): return gather(result, now)
     case (.messages(let result), .replaying): return replay(result, now)
+    case (.confirmed(let result), .confirming):
+      guard let error = result.failure else { return .done(state) }
+      return retry(.confirm, after: error, "cannot confirm the shard's location: \(error)", now)
     default: preconditionFailure("\(reply) does not answer what was asked")
     }
   }
@@ -322,7 +328,14 @@ struct ShardTakeover {
       return .request(.read(from: state.sequence + 1, snapshotsOnly: false))
     }
     state.applyEpoch(epoch, at: end)
-    return .done(state)
+    return finish()
+  }
+
+  /// A log that was created again has no records, because every takeover of it ends here.
+  private mutating func finish() -> Step {
+    guard mayBeRecreated, state.tail == .zero else { return .done(state) }
+    stage = .confirming
+    return .request(.confirm)
   }
 
   private mutating func replay(
@@ -354,7 +367,7 @@ struct ShardTakeover {
       if state.sequence == end {
         // The last message is this takeover's own epoch frame, which does not indicate a former owner.
         state.hasFormerOwner = hasFormerOwner
-        return .done(state)
+        return finish()
       }
     }
     guard state.sequence > before else {

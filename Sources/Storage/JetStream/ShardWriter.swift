@@ -318,7 +318,7 @@ struct ShardWriter {
     case .appended(.failure(let error)): return failed(error, inFlight, now)
     case .messages(.success(let messages)): return resolveConflict(messages, inFlight, now)
     case .messages(.failure(let error)): return retryRead("\(error)", now)
-    case .wasCreated, .created, .registered, .lastSnapshot:
+    case .wasCreated, .created, .registered, .confirmed, .lastSnapshot:
       preconditionFailure("that was not asked")
     }
   }

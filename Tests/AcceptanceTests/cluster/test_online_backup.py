@@ -16,6 +16,7 @@ import pytest
 from asking import until
 from nodes import Node, everything
 from pooled import SMALL_POOLS, ModelStream, log_bytes, nats, new_cluster, pooled_shards, restart, send
+from restoring import command, restored, start_nodes
 from support import query_api
 from support.backups import unpacked
 from support.receiver import Hook
@@ -23,27 +24,6 @@ from support.server import BINARY, PATIENCE, ROOT, drawn_seed
 
 SEED = drawn_seed()
 METRIC = b"\nmillrace_backup_last_success_timestamp_seconds "
-
-
-def command(*arguments, **environment):
-    return subprocess.run(
-        [BINARY, *map(str, arguments)], capture_output=True, text=True, timeout=300, env={**os.environ, **environment})
-
-
-def start_nodes(cluster):
-    assert command("member", "keys", "generate", "--key-file", cluster.key).returncode == 0
-    cluster.wait_ready([node.start() for node in cluster.nodes], 60)
-
-
-@contextlib.contextmanager
-def restored(archive, *flags):
-    with new_cluster(*flags) as cluster:
-        cluster.start_servers()
-        done = command("restore", archive, "--to", cluster.store, "--store-replicas", 1, "--scratch", archive.parent)
-        assert done.returncode == 0 and cluster.password not in done.stdout, done
-        assert not list(archive.parent.glob("millrace-restore-*"))
-        start_nodes(cluster)
-        yield cluster
 
 
 def add_ballast(node):

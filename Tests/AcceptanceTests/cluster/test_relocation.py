@@ -13,8 +13,8 @@ import pytest
 
 from asking import is_whole, until
 from pooled import SMALL_POOLS, ModelStream, NodeClient, log_bytes, new_cluster, restart, send
+from restoring import command, restored
 from support.erased_stream import AT_ONCE, ENVELOPE, ErasedStream, file_contents
-from test_online_backup import command, restored
 
 
 def traces(cluster: Any, stream: ErasedStream) -> list[str]:
@@ -46,7 +46,8 @@ def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp
         for stream, shard in ((wide, 1), (small, 0)):
             stream.append("ada", "bob", shard=shard)
             stream.append("bob", "cleo", shard=shard)
-            stream.trim(shard, 2)
+            # One trim ends inside a frame, whose first record is erased.
+            stream.trim(shard, 2 - shard)
         small.append("ada", "bob")
         is_over = threading.Event()
 

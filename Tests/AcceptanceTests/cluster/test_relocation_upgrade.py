@@ -21,7 +21,8 @@ def test_records_are_only_purged_until_every_node_is_upgraded() -> None:
         current, old.binary = old.binary, BEFORE
         cluster.start()
         until(lambda: is_whole(cluster), "all nodes serve")
-        streams = (ErasedStream(NodeClient(node), f"s{number}", retention={"age": None}) for number in itertools.count())
+        client = NodeClient(node)
+        streams = (ErasedStream(client, f"s{number}", retention={"age": None}) for number in itertools.count())
         stream = next(stream for stream in streams if cluster.owner(stream.name) is not old)
         stream.append("ada", "bob")
         first = stream.erase("ada")

@@ -1,7 +1,7 @@
 // Simulates stores that take pooled shards from each other while those are written, trimmed and moved.
 //
 // There is no placement, so former owners compete with new ones far more often than in `ClusterSimulation`.
-// With relocations, half of the shards have dedicated logs, keys are erased, and nodes are also cut off.
+// With relocations, half of the shards have dedicated logs, keys are erased, and nodes are cut off or paused.
 import Engine
 import Wire
 
@@ -40,6 +40,7 @@ public final class PoolSimulation {
     world = World(seed: seed, trace: trace)
     let state = SimLogServers(seed: random.next())
     (state.poolBug, state.relocationBug) = (bug, relocationBug)
+    state.modelsRelocations = relocates
     servers = Confined(state, to: SimExecutor(world.makeThread("servers", mayBlock: false)))
     options.messageBytes = 400
     options.frameBytesMax = 300 << random.below(3)
@@ -112,6 +113,12 @@ public final class PoolSimulation {
       servers.executor.schedule(after: .milliseconds(random.below(600))) { [logs = node.logs] in
         logs.change(.rough)
       }
+    case 13 where random.oneIn(6):
+      node.lane.thread.isPaused = true
+      counts.pauses += 1
+      servers.executor.schedule(after: .milliseconds(random.below(800))) { [lane = node.lane] in
+        lane.thread.isPaused = false
+      }
     case 2...4: evacuate(node.store)
     case 5...12: remove(trimmed: random.oneIn(8), by: owner) {}
     default: pass(.milliseconds(random.below(20)))
@@ -126,10 +133,11 @@ public final class PoolSimulation {
         simulation.value.counts.logRemovals += 1
         done.value()
         servers.executor.execute { [shard = Held(owner.shard)] in
-          let found = servers.value.storedRecords(of: shard.value.id)
-          guard let trace = found.first(where: { numbers.contains($0.number) }) else { return }
-          shard.value.world.violate(
-            "done means that the bytes are gone", "shard \(shard.value.id): \(trace)")
+          let id = shard.value.id
+          for (name, log) in servers.value.logs.sorted(by: { $0.key < $1.key })
+          where log.values.contains(where: { $0.shard == id && numbers.contains($0.number) }) {
+            shard.value.world.violate("done means that the bytes are gone", "shard \(id), \(name)")
+          }
         }
       }
     }
@@ -204,6 +212,7 @@ public final class PoolSimulation {
   /// Two owners race to create the shard.
   private func addShard() {
     let shard = PooledShardModel(ShardID(UInt64(shards.count + 1)), world)
+    if relocates, !random.oneIn(4) { shard.millisecondsPerRecord = 10_000 }
     shards.append(shard)
     for _ in 0..<2 { takeOver(shard) }
   }

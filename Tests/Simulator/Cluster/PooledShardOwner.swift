@@ -2,6 +2,18 @@
 import Engine
 import Wire
 
+/// The value of a record, which is the JSON array of these two numbers.
+struct StoredValue: Hashable {
+  let shard: ShardID
+  let number: Int
+
+  init(_ record: RecordView) {
+    let parts = String(decoding: record.value.dropFirst().dropLast(), as: UTF8.self)
+      .split(separator: ",")
+    (shard, number) = (ShardID(UInt64(parts[0])!), Int(parts[1])!)
+  }
+}
+
 /// Each record's value contains a number that is unique in its shard, and from which its key follows.
 final class PooledShardModel {
   static let keyCount = 8
@@ -9,6 +21,8 @@ final class PooledShardModel {
   let id: ShardID
   let world: World
   var lastNumber = 0
+  /// If this is not 0, time divides the shard's index into several ranges.
+  var millisecondsPerRecord: Int64 = 0
   private(set) var acknowledged: [Offset: Int] = [:]
   private var offsets: [Int: Offset] = [:]
   /// The records whose appends were reported to have had no effect.
@@ -29,7 +43,10 @@ final class PooledShardModel {
     self.world = world
   }
 
-  static func valuePrefix(of shard: ShardID) -> String { "\"value-\(shard)-" }
+  func timestamp(of number: Int) -> Timestamp {
+    Timestamp(milliseconds: Int64(number) * millisecondsPerRecord)
+  }
+
   static func key(of number: Int) -> [UInt8] { Array("key-\(number % keyCount)".utf8) }
 
   /// Erases the acknowledged records of the key that the record `number` has.
@@ -119,8 +136,7 @@ final class PooledShardOwner: LogClient {
     var extras = FrameExtras(digest: BodyDigest(high: 0, low: UInt64(number)))
     extras.producer = ProducerStamp(id: "p\(number % 3)", epoch: 0, sequence: UInt64(number))
     var builder = FrameBuilder(extras: extras, valuesBytesHint: 16)
-    Array("\(PooledShardModel.valuePrefix(of: shard.id))\(number)\"".utf8).withUnsafeBytes {
-      value in
+    Array("[\(shard.id),\(number)]".utf8).withUnsafeBytes { value in
       PooledShardModel.key(of: number).withUnsafeBytes { key in
         var attributes = RecordAttributes()
         attributes.key = key
@@ -131,15 +147,16 @@ final class PooledShardOwner: LogClient {
     store.append(
       builder.finish().seal(
         shard: shard.id, baseOffset: durable + pending.count, epoch: epoch,
-        timestamp: Timestamp(milliseconds: 0)))
+        timestamp: shard.timestamp(of: number)))
     pending.append(number)
   }
 
   private func offset(_ draw: Int) -> Offset { Offset(UInt64(draw) % (durable.rawValue + 1)) }
 
   func trim(_ draw: Int) {
-    // Only a trim to the tail frees messages, because a small shard is a single range of the index.
-    let before = draw < 150 ? durable : offset(draw % 4)
+    // In a shard that is a single range of the index, only a trim to the tail frees messages.
+    let isInside = shard.millisecondsPerRecord > 0 && draw < 250
+    let before = draw < (isInside ? 20 : 150) ? durable : offset(isInside ? draw / 4 : draw % 4)
     shard.maybeTrimmed = max(shard.maybeTrimmed, before)
     store.trim(shard.id, before: before, epoch: epoch)
   }
@@ -183,8 +200,9 @@ final class PooledShardOwner: LogClient {
     case .frames(let chunk):
       var blank = Set(chunk.start.rawValue..<chunk.end.rawValue)
       chunk.forEachRecord(from: chunk.start) { record in
-        let digits = record.value.dropFirst(PooledShardModel.valuePrefix(of: shard.id).utf8.count)
-        shard.seen(Int(String(decoding: digits.dropLast(), as: UTF8.self))!, at: record.offset)
+        let number = StoredValue(record).number
+        shard.seen(number, at: record.offset)
+        shard.check(record.timestamp == shard.timestamp(of: number), "\(number) has another time")
         blank.remove(record.offset.rawValue)
         return true
       }

@@ -13,31 +13,24 @@ public enum RelocationBug: String, CaseIterable, Codable, Sendable {
 }
 
 extension LoggedMessage {
-  /// Whether the message is the marker of a relocation.
-  var endsLog: Bool {
-    let header = PooledMessage(self) == nil ? 0 : PooledMessage.headerBytes
-    return payload.readableBytesView.dropFirst(header).starts(with: "MRM1 ".utf8)
+  private var content: ByteBuffer {
+    var content = payload
+    if PooledMessage(self) != nil { content.moveReaderIndex(forwardBy: PooledMessage.headerBytes) }
+    return content
   }
-}
 
-extension SimLogServers {
-  /// Returns the numbers of the shard's records whose values are in the files of the servers, with their logs.
-  func storedRecords(of shard: ShardID) -> [(number: Int, log: String)] {
-    let prefix = Array(PooledShardModel.valuePrefix(of: shard).utf8)
-    var found: [(number: Int, log: String)] = []
-    for (name, log) in logs.sorted(by: { $0.key < $1.key }) {
-      for payload in log.purged + log.messages.map(\.payload) {
-        payload.withUnsafeReadableBytes { bytes in
-          for start in bytes.indices
-          where bytes[start] == prefix[0] && bytes[start...].starts(with: prefix) {
-            let digits = bytes[(start + prefix.count)...].prefix { $0 != UInt8(ascii: "\"") }
-            if let number = Int(String(decoding: digits, as: UTF8.self)) {
-              found.append((number, name))
-            }
-          }
-        }
-      }
+  /// Whether the message is the marker of a relocation.
+  var endsLog: Bool { content.readableBytesView.starts(with: "MRM1 ".utf8) }
+
+  /// The records of `PoolSimulation` whose values the message contains.
+  var values: [StoredValue] {
+    var chunk = FrameChunk(emptyAt: .zero)
+    guard (try? chunk.append(checking: content)) != nil else { return [] }
+    var values: [StoredValue] = []
+    chunk.forEachRecord(from: chunk.start) { record in
+      values.append(StoredValue(record))
+      return true
     }
-    return found
+    return values
   }
 }

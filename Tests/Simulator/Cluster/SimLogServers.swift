@@ -15,8 +15,8 @@ package final class SimLogServers {
     /// Sorted by sequence. Purged messages leave gaps.
     var messages: [LoggedMessage] = []
     var last: UInt64 = 0
-    /// The payloads that purges have removed. NATS keeps them in its files until the log is deleted.
-    var purged: [ByteBuffer] = []
+    /// The values in the log's files, from which a purge does not remove them.
+    var values: Set<StoredValue> = []
     /// The sequence of each message ID, for deduplication.
     var known: [String: UInt64] = [:]
     var watchers: [Watcher] = []
@@ -39,6 +39,8 @@ package final class SimLogServers {
   var logs: [String: Log] = [:]
   var random: Random
   var poolBug: PoolBug?
+  /// Whether the servers track the values in their files, and can return outdated lists of a pool's subjects.
+  var modelsRelocations = false
   var relocationBug: RelocationBug?
   /// The markers that have committed a relocation, and the pools that were deleted.
   private(set) var relocations = 0
@@ -69,12 +71,13 @@ package final class SimLogServers {
         (log.last(of: message.subject)?.sequence ?? 0) == sequence
           || wronglyAccepts(message, after: sequence, in: log)
       }
-    let isMarker = message.endsLog
+    let isMarker = modelsRelocations && message.endsLog
     guard holds || isMarker && relocationBug == .unfencedRelocation else {
       return .failure(.sequenceMoved)
     }
     if let known = log.known[id] { return .success(known) }
     if isMarker { relocations += 1 }
+    if modelsRelocations { log.values.formUnion(message.values) }
     log.last += 1
     var message = message
     message.sequence = log.last
@@ -91,15 +94,9 @@ package final class SimLogServers {
   func purge(_ name: String, subject: String?, below sequence: UInt64) -> Bool {
     guard logs[name] != nil else { return false }
     let sequence = poolBug == .newestPurged && name.hasPrefix(PoolID.prefix) ? .max : sequence
-    var purged: [ByteBuffer] = []
-    logs[name]!.messages.removeAll { message in
-      guard message.sequence < sequence, subject == nil || message.subject == subject else {
-        return false
-      }
-      purged.append(message.payload)
-      return true
+    logs[name]!.messages.removeAll {
+      $0.sequence < sequence && (subject == nil || $0.subject == subject)
     }
-    logs[name]!.purged += purged
     return true
   }
 
@@ -108,7 +105,7 @@ package final class SimLogServers {
     if name.hasPrefix(PoolID.prefix) { deletedPools += 1 }
     if relocationBug == .deletionOnlyPurges {
       var remains = Log(settings: log.settings)
-      remains.purged = log.purged + log.messages.map(\.payload)
+      remains.values = log.values
       logs["deleted-\(name)"] = remains
     }
   }

@@ -208,8 +208,13 @@ package final class SimReplicatedLogs: MeasurableLogs {
     _ log: ReplicatedLogName, listing pattern: String?, on executor: any Executor,
     reply: @escaping Reply<LogUsage>
   ) {
-    request(on: executor, reply: reply) { servers, _ in
-      guard let messages = servers.logs[log.text]?.messages else { return .failure(.noLog) }
+    request(on: executor, reply: reply) { servers, faults in
+      guard var messages = servers.logs[log.text]?.messages else { return .failure(.noLog) }
+      if servers.modelsRelocations, log.text.hasPrefix(PoolID.prefix), faults.laggingReads > 0,
+        servers.random.oneIn(faults.laggingReads)
+      {
+        messages.removeLast(min(messages.count, servers.random.below(12)))
+      }
       var subjects = Set(messages.map(\.subject))
       if servers.relocationBug == .poolDeletedEarly,
         subjects.contains(where: { $0.hasSuffix("retired") }),

@@ -17,7 +17,7 @@ struct PoolEvacuator: Sendable {
   }
 
   private func runRound() {
-    guard let engine, !engine.hasStopped, let store = engine.replicatedStore,
+    guard let engine, !engine.hasStopped, let store = engine.relocatingStore,
       let index = engine.services.cluster?.shards
     else { return }
     guard engine.catalog.features.isEnabled(.relocation) else { return schedule() }
@@ -36,7 +36,7 @@ struct PoolEvacuator: Sendable {
 
   /// Replies with the reason that the shard is still in the pool, or with nil.
   private static func evacuate(
-    _ entry: Entry, _ engine: Engine, _ store: JetStreamStore,
+    _ entry: Entry, _ engine: Engine, _ store: any RelocatingStore,
     reply: @escaping @Sendable (String?) -> Void
   ) {
     let (shard, pool) = entry
@@ -60,6 +60,10 @@ struct PoolEvacuator: Sendable {
 }
 
 extension Engine {
+  fileprivate var relocatingStore: (any RelocatingStore)? {
+    services.log.base as? any RelocatingStore
+  }
+
   /// Call this before any shard is opened.
   func startRelocations(every interval: Duration) {
     let policy = RelocationPolicy(
@@ -72,7 +76,7 @@ extension Engine {
         }
         gate.enable([.relocation], on: executor, reply: enabled) { $0(.success(())) }
       })
-    replicatedStore?.startRelocations(policy)
+    relocatingStore?.startRelocations(policy)
     PoolEvacuator(engine: self, interval: interval).schedule()
   }
 

@@ -47,6 +47,8 @@ final class FrozenLogs: ReplicatedLogs {
   ) {
     let result: Result<UInt64, ReplicatedLogError> = state.withLock { state in
       guard let end = state.ends[log] else { return .failure(.noLog) }
+      // A takeover writes there only to prove that its lookup was current, which it is in a cut.
+      guard log != .relocations else { return .success(end + 1) }
       let series = Series(log, subject)
       guard state.appended[series] == nil else { return .failure(Self.readOnly) }
       state.appended[series] = LoggedMessage(
