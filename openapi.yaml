@@ -428,6 +428,12 @@ paths:
                   records_complete:
                     description: False if `records` is a lower bound, because counting stops after 1 GiB or 10 seconds.
                     type: boolean
+                  readers_behind:
+                    description: |
+                      Without `cascade`, up to 100 readers that have not settled a record that deletes one of the keys.
+                      Such records stay readable until they have. Absent if there are none.
+                    type: array
+                    items: { $ref: "#/components/schemas/ErasureReader" }
                   plan:
                     description: With `cascade`, every resource that is changed, beginning with this stream.
                     type: array
@@ -5727,8 +5733,8 @@ components:
         id: { $ref: "#/components/schemas/UInt64" }
         state:
           description: >-
-            The records are unreadable in both states. `done` means that their bytes are removed too. In a cluster, NATS
-            has then purged them, but keeps them in its files until it compacts those.
+            The records are unreadable in both states. `done` means that their bytes are removed too, unless
+            `warning` says otherwise.
           anyOf: [{ enum: [removing, done] }, { type: string }]
         key_count: { type: integer, minimum: 1 }
         requested_at: { $ref: "#/components/schemas/Time" }
@@ -5739,6 +5745,21 @@ components:
           description: Why the removal is not done yet. For a cascade, this includes up to 20 of its unfinished parts.
           type: array
           items: { type: string }
+        warning:
+          description: Present while some node of a cluster runs an earlier version, so that bytes can remain in the files of NATS.
+          type: string
+        missed_by:
+          description: |
+            Up to ten readers that had not settled a record that deletes one of the keys when `erase-reader-timeout`
+            ended. Delete the rows of the keys in their copies yourself. Absent if there are none.
+          type: array
+          items: { $ref: "#/components/schemas/ErasureReader" }
+    ErasureReader:
+      type: object
+      required: [type]
+      properties:
+        type: { description: "`subscription`, `connector`, `query` or `view`.", type: string }
+        name: { description: "Absent if the token cannot see the reader, or the reader was deleted.", type: string }
     CascadePart:
       type: object
       required: [type, name, action]

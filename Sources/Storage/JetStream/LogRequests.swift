@@ -11,10 +11,14 @@ package struct ShardLogNames: Sendable {
   /// The subject of state snapshots.
   package var snapshots: String
 
-  package init(_ shard: ShardID) {
-    log = ReplicatedLogName("\(Self.prefix)\(shard)")
-    frames = "shard.\(shard).log"
-    snapshots = "shard.\(shard).state"
+  /// The names of the shard's original log. `ShardMessages` reports these subjects for all of its logs.
+  package init(_ shard: ShardID) { self.init(ShardLogID(shard)) }
+
+  init(_ id: ShardLogID) {
+    let token = id.token
+    log = ReplicatedLogName(Self.prefix + token)
+    frames = "shard.\(token).log"
+    snapshots = "shard.\(token).state"
   }
 }
 
@@ -40,6 +44,8 @@ enum LogRequest: Sendable {
   case create
   /// Adds the log to the `CreatedLogRegistry`.
   case register
+  /// Fails unless the `RelocationRegistry` proves that the shard is still in its original log.
+  case confirm
   case append(LogAppend)
   /// Reads the last message of the snapshot subject.
   case lastSnapshot
@@ -70,6 +76,7 @@ enum LogReply: Sendable {
   case wasCreated(Result<Bool, ReplicatedLogError>)
   case created(Result<Void, ReplicatedLogError>)
   case registered(Result<Void, ReplicatedLogError>)
+  case confirmed(Result<Void, ReplicatedLogError>)
   case appended(Result<UInt64, ReplicatedLogError>)
   case lastSnapshot(Result<LoggedMessage?, ReplicatedLogError>)
   case messages(Result<[LoggedMessage], ReplicatedLogError>)

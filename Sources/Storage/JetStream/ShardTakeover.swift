@@ -11,6 +11,8 @@ struct ShardTakeover {
     case request(LogRequest)
     case done(ShardLogState)
     case failed(LogError)
+    /// The log has ended, and the shard must be taken over in its successor.
+    case relocated(Relocation)
   }
 
   /// Shorter than the clients' timeouts, so that they receive the real error.
@@ -28,12 +30,17 @@ struct ShardTakeover {
     /// Reading the parts of a snapshot, up to the message `last`.
     case gathering(first: UInt64, last: UInt64, next: UInt64, decoder: SnapshotDecoder, parts: Int)
     case replaying
+    case confirming
   }
 
   let epoch: Epoch
   private let names: ShardLogNames
   /// The log that errors name, which is known only once the shard has been located.
   var logName: String
+  /// Whether the log is a copy. Its frames lack the trims and the deduplication state, which only its snapshot has.
+  var isCopy = false
+  /// Whether the log may be an original that a paused node has created again after the shard's relocation.
+  var mayBeRecreated = false
   private let lostAfter: Duration
   private var state: ShardLogState
   private var stage = Stage.claiming
@@ -94,6 +101,9 @@ struct ShardTakeover {
     case (.lastSnapshot(let result), .seekingSnapshot): return found(result, now)
     case (.messages(let result), .gathering): return gather(result, now)
     case (.messages(let result), .replaying): return replay(result, now)
+    case (.confirmed(let result), .confirming):
+      guard let error = result.failure else { return .done(state) }
+      return retry(.confirm, after: error, "cannot confirm the shard's location: \(error)", now)
     default: preconditionFailure("\(reply) does not answer what was asked")
     }
   }
@@ -132,7 +142,7 @@ struct ShardTakeover {
       backoff.reset()
       // The log was deleted and recreated, so the known state does not apply to it.
       if state.sequence >= end { state = ShardLogState(state.shard) }
-      return state.sequence > 0 || end == 1 ? proceed() : seek()
+      return state.sequence > 0 || end == 1 ? proceed(now) : seek()
     // The log existed before. Recreating it would silently lose acknowledged records.
     case .failure(.noLog) where isRegistered: return retryMissingLog(now)
     case .failure(.noLog): return lookUp()
@@ -223,7 +233,7 @@ struct ShardTakeover {
     _ result: Result<LoggedMessage?, ReplicatedLogError>, _ now: Duration
   ) -> Step {
     switch result {
-    case .success(nil): return proceed()
+    case .success(nil): return proceed(now)
     case .success(let message?): return begin(with: message, now)
     case .failure(let error): return retry(.lastSnapshot, "\(error)", now)
     }
@@ -253,7 +263,7 @@ struct ShardTakeover {
       }
       return seekParts(from: part.first, last: message.sequence)
     }
-    guard part.previous > 0 else { return proceed() }
+    guard part.previous > 0 else { return proceed(now) }
     // The previous snapshot's first part is unknown until its last part has been read.
     return seekParts(from: part.previous, last: 0)
   }
@@ -306,18 +316,26 @@ struct ShardTakeover {
     state.hasFormerOwner = !wasReleased
     state.snapshot = ShardLogState.SnapshotLocation(
       last: last, first: first, position: state.position, bytes: decoder.byteCount)
-    return proceed()
+    return proceed(now)
   }
 
   /// Replays the log, unless the next message is this takeover's epoch frame.
-  private mutating func proceed() -> Step {
+  private mutating func proceed(_ now: Duration) -> Step {
+    guard state.sequence > 0 || !isCopy else { return restart("a state snapshot is missing", now) }
     stage = .replaying
     guard state.epoch <= epoch else { return .failed(.fenced(by: state.epoch)) }
     guard state.sequence + 1 == end else {
       return .request(.read(from: state.sequence + 1, snapshotsOnly: false))
     }
     state.applyEpoch(epoch, at: end)
-    return .done(state)
+    return finish()
+  }
+
+  /// A log that was created again has no records, because every takeover of it ends here.
+  private mutating func finish() -> Step {
+    guard mayBeRecreated, state.tail == .zero else { return .done(state) }
+    stage = .confirming
+    return .request(.confirm)
   }
 
   private mutating func replay(
@@ -334,6 +352,11 @@ struct ShardTakeover {
       guard message.sequence == state.sequence + 1 else {
         return restart("message \(state.sequence + 1) is missing", now)
       }
+      if MessageIDGenerator.isFromMillrace(message.messageID),
+        let successor = Relocation(state.shard, marker: message.payload)
+      {
+        return .relocated(successor)
+      }
       let hasFormerOwner = state.hasFormerOwner
       do throws(ShardLogState.CorruptMessage) {
         if try state.apply(message, names: names) == .foreign { foreignMessages += 1 }
@@ -344,7 +367,7 @@ struct ShardTakeover {
       if state.sequence == end {
         // The last message is this takeover's own epoch frame, which does not indicate a former owner.
         state.hasFormerOwner = hasFormerOwner
-        return .done(state)
+        return finish()
       }
     }
     guard state.sequence > before else {

@@ -15,6 +15,8 @@ package final class SimLogServers {
     /// Sorted by sequence. Purged messages leave gaps.
     var messages: [LoggedMessage] = []
     var last: UInt64 = 0
+    /// The values in the log's files, from which a purge does not remove them.
+    var values: Set<StoredValue> = []
     /// The sequence of each message ID, for deduplication.
     var known: [String: UInt64] = [:]
     var watchers: [Watcher] = []
@@ -37,6 +39,12 @@ package final class SimLogServers {
   var logs: [String: Log] = [:]
   var random: Random
   var poolBug: PoolBug?
+  /// Whether the servers track the values in their files, and can return outdated lists of a pool's subjects.
+  var modelsRelocations = false
+  var relocationBug: RelocationBug?
+  /// The markers that have committed a relocation, and the pools that were deleted.
+  private(set) var relocations = 0
+  private(set) var deletedPools = 0
 
   package init(seed: UInt64) { random = Random(seed: seed) }
 
@@ -63,8 +71,13 @@ package final class SimLogServers {
         (log.last(of: message.subject)?.sequence ?? 0) == sequence
           || wronglyAccepts(message, after: sequence, in: log)
       }
-    guard holds else { return .failure(.sequenceMoved) }
+    let isMarker = modelsRelocations && message.endsLog
+    guard holds || isMarker && relocationBug == .unfencedRelocation else {
+      return .failure(.sequenceMoved)
+    }
     if let known = log.known[id] { return .success(known) }
+    if isMarker { relocations += 1 }
+    if modelsRelocations { log.values.formUnion(message.values) }
     log.last += 1
     var message = message
     message.sequence = log.last
@@ -85,5 +98,15 @@ package final class SimLogServers {
       $0.sequence < sequence && (subject == nil || $0.subject == subject)
     }
     return true
+  }
+
+  func remove(_ name: String) {
+    guard let log = logs.removeValue(forKey: name) else { return }
+    if name.hasPrefix(PoolID.prefix) { deletedPools += 1 }
+    if relocationBug == .deletionOnlyPurges {
+      var remains = Log(settings: log.settings)
+      remains.values = log.values
+      logs["deleted-\(name)"] = remains
+    }
   }
 }

@@ -188,8 +188,9 @@ package final class SimReplicatedLogs: MeasurableLogs {
   package func remove(
     _ log: ReplicatedLogName, on executor: any Executor, reply: @escaping Reply<Void>
   ) {
-    request(on: executor, reply: reply) { servers, _ in
-      servers.logs[log.text] = nil
+    // Some tests create an original log again after they have removed it.
+    request(on: executor, isLate: ShardLogID(log)?.number != 0, reply: reply) { servers, _ in
+      servers.remove(log.text)
       return .success(())
     }
   }
@@ -207,9 +208,20 @@ package final class SimReplicatedLogs: MeasurableLogs {
     _ log: ReplicatedLogName, listing pattern: String?, on executor: any Executor,
     reply: @escaping Reply<LogUsage>
   ) {
-    request(on: executor, reply: reply) { servers, _ in
-      guard let messages = servers.logs[log.text]?.messages else { return .failure(.noLog) }
-      let subjects = Set(messages.map(\.subject))
+    request(on: executor, reply: reply) { servers, faults in
+      guard var messages = servers.logs[log.text]?.messages else { return .failure(.noLog) }
+      if servers.modelsRelocations, log.text.hasPrefix(PoolID.prefix), faults.laggingReads > 0,
+        servers.random.oneIn(faults.laggingReads)
+      {
+        messages.removeLast(min(messages.count, servers.random.below(12)))
+      }
+      var subjects = Set(messages.map(\.subject))
+      if servers.relocationBug == .poolDeletedEarly,
+        subjects.contains(where: { $0.hasSuffix("retired") }),
+        servers.random.oneIn(4)
+      {
+        subjects = subjects.filter { $0.hasSuffix("retired") }
+      }
       return .success(
         LogUsage(
           bytes: messages.reduce(0) { $0 + $1.payload.readableBytes }, subjectCount: subjects.count,

@@ -45,6 +45,10 @@ enum ErasureHandlers {
         engine.erase(keys: keys, in: stream, on: request.executor, reply: $0)
       }
       response["erasure"] = .object(try find(receipt.id, in: receipt.stream, request))
+      let behind = receipt.readersBehind.prefix(100).map {
+        "\($0.resourceKind.rawValue) \($0.name)"
+      }
+      response["readers_behind"] = readers(behind, request)
     }
     if let plan { response["plan"] = .array(plan.documents) }
     let coverage = plan?.coverage
@@ -109,7 +113,7 @@ enum ErasureHandlers {
     let known = status.map { $0.recent + $0.pending } ?? []
     let all = Set(known.map(\.id) + cascades.unfinishedIDs).filter { $0 < before }
     let (shown, next) = page.cut(all.sorted(by: >)) { String($0) }
-    request.respond(page, shown, next: next) { document($0, status, cascades) }
+    request.respond(page, shown, next: next) { document($0, status, cascades, request) }
   }
 
   /// `GET /v1/streams/{stream}/erasures/{erasure}`.
@@ -130,7 +134,7 @@ enum ErasureHandlers {
       if (status.recent + status.pending).contains(where: { $0.id == id })
         || hasOlder && id < status.recent.first?.id ?? 0
       {
-        return document(id, status, CascadeStatus(of: stream, request))
+        return document(id, status, CascadeStatus(of: stream, request), request)
       }
     }
     throw Problem(
@@ -139,9 +143,9 @@ enum ErasureHandlers {
         + "GET /v1/streams/\(stream.name)/erasures.")
   }
 
-  private static func document(_ id: UInt64, _ status: ErasureStatus?, _ cascades: CascadeStatus)
-    -> JSONObject
-  {
+  private static func document(
+    _ id: UInt64, _ status: ErasureStatus?, _ cascades: CascadeStatus, _ request: Request
+  ) -> JSONObject {
     let parts = cascades.waitingFor(id)
     guard let status, let erasure = (status.recent + status.pending).first(where: { $0.id == id })
     else {
@@ -150,7 +154,25 @@ enum ErasureHandlers {
         "waiting_for": .array(parts.map(JSONValue.string)),
       ]
     }
-    return document(erasure, waitingFor: status.waitingFor, parts: parts)
+    var result = document(erasure, waitingFor: status.waitingFor, parts: parts)
+    result["warning"] = request.engine.erasureWarning.map(JSONValue.string)
+    result["missed_by"] = readers(erasure.missedBy, request)
+    return result
+  }
+
+  /// Returns nil if there are none. A reader that the client may not see has no name.
+  /// - Parameter labels: For example `subscription mirror`.
+  private static func readers(_ labels: [String], _ request: Request) -> JSONValue? {
+    guard !labels.isEmpty else { return nil }
+    let (catalog, scopes) = (request.engine.catalog, request.access.scopes)
+    return .array(
+      labels.map { label in
+        let type = String(label.prefix { $0 != " " })
+        let name = String(label.dropFirst(type.count + 1))
+        let reader = ResourceKind(rawValue: type).flatMap { catalog.user($0, named: name) }
+        guard reader?.isVisible(to: scopes) == true else { return ["type": .string(type)] }
+        return ["type": .string(type), "name": .string(name)]
+      })
   }
 
   /// - Parameter parts: A sentence for each unfinished part of the erasure's cascade.

@@ -13,12 +13,6 @@ package protocol ScrubbingStore {
     _ shard: ShardID, before end: Offset, reply: @escaping @Sendable (ScrubOutcome) -> Void)
 }
 
-extension ScrubbingStore {
-  package func removeTrimmed(
-    _ shard: ShardID, before end: Offset, reply: @escaping @Sendable (ScrubOutcome) -> Void
-  ) { reply(.waiting(.unsupportedStore)) }
-}
-
 package enum ScrubOutcome: Sendable {
   /// The store no longer holds any byte of the records.
   case done
@@ -53,6 +47,8 @@ package enum ScrubFailure: Error {
   case retained(until: Offset?)
   case snapshotNotStored
   case purgeFailed(any Error)
+  /// The shard's relocation to a new log has not completed. The error's description has full sentences.
+  case relocation(any Error)
 
   // MARK: Object storage
 
@@ -85,6 +81,7 @@ extension ScrubFailure: CustomStringConvertible {
         + (end.map { "offset \($0)." } ?? "its tail.")
     case .snapshotNotStored: "NATS has not stored the state snapshot that precedes the purge."
     case .purgeFailed(let error): "NATS has not confirmed the purge: \(error)."
+    case .relocation(let error): "\(error)"
     case .bucket(let error): "The records may still be in the bucket: \(error)."
     }
   }
