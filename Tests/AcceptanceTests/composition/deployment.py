@@ -84,6 +84,10 @@ class SingleServer(Deployment):
             # Worker processes can outlive the killed server by a moment.
             subprocess.run(["umount", "--lazy", self.disk], check=True)
 
+    @property
+    def data_directories(self):
+        return [self.disk / "data"]
+
     def is_transient(self, response):
         assert self.server.alive, f"The server exited with {self.server.process.returncode}"
         # Cold reads fail until a restarted server has checked its bucket.
@@ -138,6 +142,10 @@ class ThreeNodes(Deployment):
     @property
     def ports(self):
         return [node.port for node in self.nodes]
+
+    @property
+    def data_directories(self):
+        return [process.data for process in (*self.cluster.nodes, *self.cluster.servers)]
 
     def start(self):
         self.cluster.start()

@@ -1,9 +1,12 @@
-"""A tiered stream whose keys are erased. Nothing else reads it, because an erasure does not reach copies."""
+"""A tiered stream whose keys are erased with a cascade, which also reaches a view, a query and the query's output."""
 
+import collections
 import itertools
 import json
 import re
 
+from support.erased_stream import file_contents
+from support.server import BINARY
 from support.tiered import COLD
 
 from .client import wait_until
@@ -12,7 +15,7 @@ from .resource import Resource
 
 ACTIVE_KEYS = 3
 MARK = re.compile(rb"<(person\d+)/(\d+)>")
-"""Each value contains its key and number in this form, so that the test can find it in the bucket's objects."""
+"""Each value contains its key and number in this form, so that the test can find it in files and objects."""
 
 
 class Ledger(Resource):
@@ -39,6 +42,12 @@ class Ledger(Resource):
     def create(self):
         self.incarnation = self.tenant.create("PUT", self.path, {"tier": COLD}).json["incarnation"]
         self.exists = True
+        self.has_copies = self.graph.deployment.binary == BINARY  # An earlier release has no cascade.
+        if self.has_copies:
+            view = {"sql": f'SELECT count(*) AS n, max(mark) AS mark FROM "{self.name}" GROUP BY _key'}
+            self.tenant.admin.call("PUT", "/v1/views/ledger.counts", view)
+            query = {"sql": f'SELECT mark FROM "{self.name}"', "into": "ledger.copy"}
+            self.tenant.admin.call("PUT", "/v1/queries/ledger.marks", query)
 
     def append(self, client):
         """Returns the records that were acknowledged."""
@@ -103,13 +112,32 @@ class Ledger(Resource):
             self.erased.add(self.keys.pop(0))
             self.keys.append(self.new_key())
         admin = self.tenant.admin
-        erasure = admin.call("POST", f"{self.path}:erase", {"keys": sorted(self.erased - self.erased_here)}).json
+        keys = self.erased - self.erased_here
+        body = {"keys": sorted(keys)} | ({"cascade": True} if self.has_copies else {})
+        erasure = admin.call("POST", f"{self.path}:erase", body).json
         self.erased_here = set(self.erased)
         self.check_history()
         wait_until(
             lambda: admin.get(f"{self.path}/erasures/{erasure['erasure']['id']}"), "the erasure to finish",
             accept=lambda status: status["state"] == "done")
         assert not {key for key, _ in self.read_bucket()} & self.erased, "The bucket still has erased keys"
+        if self.has_copies:
+            traces = [
+                f"{directory}/{name}" for directory in self.graph.deployment.data_directories
+                for name, data in file_contents(directory) if keys & {key for key, _ in find_marks(data)}]
+            assert not traces, f"These files still have erased keys: {traces}"
+            with self.graph.traffic_lock:
+                self.check_copies()
+
+    def check_copies(self):
+        """The view and the query's output have lost the erased keys, and nothing else."""
+        admin = self.tenant.admin
+        records = self.read(admin)
+        rows = admin.get("/v1/views/ledger.counts/rows?fresh=true")["items"]
+        assert {row["key"]: row["value"]["n"] for row in rows} == collections.Counter(key for key, _ in records)
+        wait_until(
+            lambda: find_marks(json.dumps(admin.read("/v1/streams/ledger.copy")[0]).encode()),
+            "the query's output to equal the ledger", accept=lambda copied: copied == records)
 
 
 def find_marks(data):

@@ -97,6 +97,10 @@ def play_operations(graph, rounds):
                 action = actions.restore_to_cluster if is_cluster_run else actions.restore_to_directory
             apply_under_load(graph, number, action, operator)
             operator.check()
+        if operator.store.binary == BINARY:
+            # Every run erases a key in the store that its actions have left.
+            apply_under_load(graph, rounds + 1, actions.erase, operator)
+            operator.check()
         graph.trace("end: resume everything, so that every output must equal the model")
         events.resume(graph)
         check_and_recover(graph)
