@@ -114,7 +114,7 @@ let package = Package(
       ["SubscriptionRuntime", "EngineServices", "Storage", nio]),
     module("BucketControl", in: "Engine/Bucket", .none, ["Engine", nio, logging]),
     module("RunJournals", in: "IO/Journals", .speed, ["EngineCore", nio, deque]),
-    module("QueryRuntime", in: "IO/Queries", .speed, ["RunJournals", nio]),
+    module("QueryRuntime", in: "IO/Queries", .speed, ["RunJournals", "SQLErasure", nio]),
     module(
       "ConnectorRuntime", in: "IO/Connectors", .speed, ["RunJournals", "CPlatform", nio, posix]),
     module(
@@ -136,7 +136,8 @@ let package = Package(
     module(
       "Gateway", in: "Gateway/Control", .none,
       ["GatewayRecords", "WebhookDelivery", "IO", "CDocuments", nio, posix, deque, logging]),
-    module("SQLCore", in: "SQL/Core", .speed, ["Wire", "CSQLite", nio, deque]),
+    module("SQLErasure", in: "SQL/Erasure", .speed, ["Wire"]),
+    module("SQLCore", in: "SQL/Core", .speed, ["SQLErasure", "CSQLite", nio, deque]),
     module("SQL", in: "SQL/Workers", .none, ["SQLCore", "CPlatform", "CSQLite", nio, deque]),
     module("CLICore", in: "CLI/Core", .speed, ["Wire", "CCurl", nio, arguments]),
     module("CLI", in: "CLI/Commands", .none, ["CLICore", "CPlatform", nio, arguments]),

@@ -157,6 +157,12 @@ enum Routes {
       "POST", "/v1/views/{view}:reset", "resetView", async: QueryHandlers(.view).reset,
       .refreshesCatalog, on: .view, needs: .manageQueries),
     Route(
+      "POST", "/v1/views/{view}:erase", "eraseRow", async: RowErasureHandlers.erase,
+      [.hasDryRun, .refreshesCatalog], on: .view, needs: .eraseStreams),
+    Route(
+      "GET", "/v1/views/{view}/erasures/{erasure}", "getViewErasure", RowErasureHandlers.get,
+      .refreshesCatalog, on: .view, needs: .inspectErasures),
+    Route(
       "GET", "/v1/views/{view}/rows", "listRows", listRows,
       [.isBulk, .isCompressible, .servesWhileStopping, .servesOnAnyNode, .exports], on: .view,
       needs: .readStreams),

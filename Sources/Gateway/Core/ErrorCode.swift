@@ -86,6 +86,7 @@ package enum ErrorCode: String, CaseIterable, Sendable {
   case viewNotFound = "view_not_found"
   case rowNotFound = "row_not_found"
   case viewStopped = "view_stopped"
+  case rowRecomputed = "row_recomputed"
   // Tokens.
   case tokenNotFound = "token_not_found"
   case lastAdmin = "last_admin"
@@ -229,6 +230,7 @@ extension ErrorCode {
     case .viewNotFound: Row(404, "View not found")
     case .rowNotFound: Row(404, "Row not found")
     case .viewStopped: Row(409, "View is paused or has failed")
+    case .rowRecomputed: Row(409, "Row is computed from stored inputs")
     case .tokenNotFound: Row(404, "Token not found")
     case .lastAdmin: Row(409, "Cannot remove the last admin token")
     case .trimmed: Row(410, "Requested records were trimmed")

@@ -19,6 +19,9 @@ package final class Queries: Sendable {
   /// Records in the catalog that a table has missed records.
   package typealias GapReport = @Sendable (Stream, any Executor) -> Void
   let reportGap: GapReport
+  /// Creates the driver of a runner's erasures, and returns the function that wakes it.
+  package typealias ErasureDriving = @Sendable (QueryRunner, Queries) -> () -> Void
+  let driveErasures: ErasureDriving
   /// While this is set, no step is committed, because quotas do not include all states yet.
   let isMeasuringStates = Atomic(false)
   let sourceProgressProvider = Mutex<SourceProgressProvider?>(nil)
@@ -31,7 +34,7 @@ package final class Queries: Sendable {
   package init(
     engine: Engine, runner: any ContinuousRunner, clock: any TimeSource,
     tuning: QueryTuning = QueryTuning(), adoptReplacement: @escaping Adoption,
-    reportGap: @escaping GapReport,
+    reportGap: @escaping GapReport, driveErasures: @escaping ErasureDriving,
     warn: @escaping @Sendable (String) -> Void
   ) {
     services = QueryServices(
@@ -39,6 +42,7 @@ package final class Queries: Sendable {
     placement = QueryPlacement(services)
     self.adoptReplacement = adoptReplacement
     self.reportGap = reportGap
+    self.driveErasures = driveErasures
     services.owner.queries = self
   }
 

@@ -30,6 +30,9 @@ package final class QueryPlacement: Sendable {
   func start() {
     engine.watchQueries { [weak self] before, now in
       if let now { self?.update(now) } else if let before { self?.remove(before) }
+      if let before, before.stateName != now?.stateName, now?.incarnation == before.incarnation {
+        self?.removeOutdatedState(of: before)
+      }
     }
     engine.watchPlacement { [weak self] in self?.updateAll() }
     updateAll()
@@ -91,6 +94,14 @@ package final class QueryPlacement: Sendable {
         slot?.status.withLock { $0 = status }
       }
       holder.runner?.start()
+    }
+  }
+
+  /// Removes the file that the query had before an erasure, whether this node is its owner, a former or a future one.
+  private func removeOutdatedState(of before: ContinuousQuery) {
+    withHolder(of: before) { [runner = services.runner] slot in
+      slot.holder.value.preloader.take()?.close()
+      runner.removeState(named: before.stateName)
     }
   }
 

@@ -6,6 +6,7 @@
 import EngineCore
 import NIOCore
 import RunJournals
+import SQLErasure
 import Wire
 
 /// Confined to the journal's executor. Any failure ends the run, and `QueryRunner` starts the next one.
@@ -46,6 +47,18 @@ final class QueryRun {
   var skip: QueryFailure.Skip?
   /// The approximate size of the input of the next step.
   var stepBytes: Int
+  /// Whether pending erasures are applied. They precede ordinary steps, and also run while the query is stopped.
+  var retracts = true
+  /// The state is restated until it starts after this offset of the journal.
+  var compactsPast: Offset?
+  /// Called when `erasureJournal` or `isErasurePostponed` has changed.
+  var erasureAdvanced: () -> Void = {}
+  /// Called after the step of an erasure has been committed.
+  var retracted: () -> Void = {}
+  /// Called instead of `failed` if the step of an erasure meets a lasting error. The run has then ended.
+  var retractionFailed: (QueryFailure) -> Void = { _ in }
+  /// Whether the next erasure waits for an ordinary step.
+  private(set) var isErasurePostponed = false
 
   /// The last committed progress of the current generation.
   private(set) var progress: QueryProgress?
@@ -81,6 +94,11 @@ final class QueryRun {
   /// The number of records that the last step added to the tables of `latest` joins.
   private(set) var lastLookupRecords = 0
   private var keylessShard = 0
+  private var erasureStep: ErasureStep?
+  /// Whether the step in progress is a retraction, or only restates the state.
+  private var isErasing = false
+  /// Whether an ordinary step has followed the postponement of an erasure.
+  private var hasSteppedSincePostponing = false
 
   private var engine: Engine { services.engine }
 
@@ -109,8 +127,10 @@ final class QueryRun {
 
   /// Whether the state is loaded.
   var isReady: Bool { phase != .opening && phase != .ended }
-  /// Whether a step is in progress.
-  var isBusy: Bool { phase == .evaluating || phase == .journaling || phase == .copying }
+  /// Whether an ordinary step is in progress.
+  var isBusy: Bool {
+    !isErasing && (phase == .evaluating || phase == .journaling || phase == .copying)
+  }
   var committed: CommittedProgress? {
     progress.map { CommittedProgress(progress: $0, journalEnd: journalEnd) }
   }
@@ -148,6 +168,7 @@ final class QueryRun {
     source?.stop()
     loader?.close()
     (source, loader, log, whenDurable, watchedOutputs) = (nil, nil, nil, nil, [])
+    erasureStep = nil
   }
 
   private func fail(_ failure: QueryFailure) {
@@ -267,6 +288,7 @@ final class QueryRun {
     if wantsSteps, let missingStream { return fail(missingStream) }
     phase = .idle
     changed()
+    erasureAdvanced()
     proceed()
   }
 
@@ -302,7 +324,7 @@ final class QueryRun {
   private func startGeneration(after before: QueryProgress) {
     guard var frames = makeFrames() else { return }
     var progress = initialProgress()
-    progress.changes = before.changes
+    (progress.changes, progress.erasure) = (before.changes, before.erasure)
     frames.add(state: [])
     log?.journal.retain(from: before.state.stored?.start)
     write(frames, progress) { run in run.load(progress) { $0.ready(progress) } }
@@ -312,8 +334,8 @@ final class QueryRun {
 
   private func proceed() {
     guard phase == .idle, let progress else { return }
-    guard wantsSteps else { return source.take()?.stop() ?? () }
-    guard !pacer.isPausing else { return }
+    if !wantsSteps { source.take()?.stop() }
+    guard !startErasing(after: progress), wantsSteps, !pacer.isPausing else { return }
     do throws(QueryFailure) {
       if source == nil { source = try makeSource(at: progress.input) }
       if let gone = watchedOutputs.first(where: \.shard.isRemoved) { throw gone.failure }
@@ -339,6 +361,7 @@ final class QueryRun {
       case .caughtUp:
         (phase, skip) = (.idle, nil)
         reportIfCaughtUp()
+        guard !startErasing(after: progress) else { return }
         source?.wait { [weak self] in self?.proceed() }
       }
     }
@@ -482,21 +505,31 @@ final class QueryRun {
       || settings.definition.refreshMilliseconds != nil && result.hasMore
     progress.isPublishing = isIncomplete && (before.isPublishing || changes > 0)
     if query.kind == .view { progress.changes += changes }
-    let bytes = frames.frames.isEmpty ? 0 : frames.byteCount + Self.groupOverheadBytes
-    let hasStatePart = frames.frames.first?.shard == query.journal.id
-    let isMarked = changesState || hasStatePart && before.state.stored != nil
-    progress.state.record(
-      bytes: bytes, mark: isMarked ? StateMark(offset: end, epoch: journal.epoch) : nil,
-      sweep: result.sweep)
+    let bytes = beginGroup(of: frames, result, at: end, in: journal, &progress)
     lastStepBytes = max(0, bytes - (step.sweep?.bytesMax ?? 0))
-    journal.retain(from: before.state.stored?.start ?? progress.state.stored?.start)
-    phase = .journaling
     write(frames, progress) { [skips] run in
       withExtendedLifetime(holds) {}
       run.services.totals.count(step: counts)
       if result.sweep == .finished { run.services.totals.count(\.sweeps) }
       run.finishStep(progress, result, counts, skips: skips)
     }
+  }
+
+  /// Adds the group that is about to be written at `end` to `progress`, and returns its approximate size.
+  private func beginGroup(
+    of frames: StepFrames, _ result: StepResult, at end: Offset, in journal: RunJournal,
+    _ progress: inout QueryProgress
+  ) -> Int {
+    let bytes = frames.frames.isEmpty ? 0 : frames.byteCount + Self.groupOverheadBytes
+    let (hasStatePart, before) = (frames.frames.first?.shard == query.journal.id, progress.state)
+    let isMarked =
+      !result.changes.isEmpty || result.sweep != nil || hasStatePart && before.stored != nil
+    progress.state.record(
+      bytes: bytes, mark: isMarked ? StateMark(offset: end, epoch: journal.epoch) : nil,
+      sweep: result.sweep)
+    journal.retain(from: before.stored?.start ?? progress.state.stored?.start)
+    phase = .journaling
+    return bytes
   }
 
   /// The approximate size of the annexes of a group.
@@ -554,12 +587,8 @@ final class QueryRun {
   private func finishStep(
     _ progress: QueryProgress, _ result: StepResult, _ counts: QueryCounts, skips: [String]
   ) {
-    // Calls run in order, so the next step and reads of rows need not wait for the reply.
-    loader?.session?.commit(
-      progress.version,
-      reply: resume { run, error in if let error { run.fail(QueryFailure(error)) } })
-    (self.progress, size, phase, hasStepped) = (progress, result.size, .idle, true)
-    journalEnd = log?.journal.latest?.upperBound ?? journalEnd
+    adopt(progress, result)
+    (hasStepped, hasSteppedSincePostponing) = (true, true)
     planner = source?.planner
     // A step that wrote nothing does not show that a quota has room.
     if lastStepBytes > 0 { stepBytes = min(2 * stepBytes, services.tuning.stepBytes) }
@@ -569,6 +598,127 @@ final class QueryRun {
     stepped(result, counts)
     changed()
     proceed()
+  }
+
+  /// Commits the state file after the journal.
+  private func adopt(_ progress: QueryProgress, _ result: StepResult) {
+    // Calls run in order, so the next step and reads of rows need not wait for the reply.
+    loader?.session?.commit(
+      progress.version,
+      reply: resume { run, error in if let error { run.fail(QueryFailure(error)) } })
+    (self.progress, size, phase, isErasing) = (progress, result.size, .idle, false)
+    journalEnd = log?.journal.latest?.upperBound ?? journalEnd
+    if result.sweep == .finished { erasureAdvanced() }
+  }
+
+  // MARK: Erasures
+
+  var erasureJournal: ErasureProgress.Journal? {
+    guard isReady, let progress else { return nil }
+    let start = progress.state.stored?.start
+    return ErasureProgress.Journal(
+      applied: progress.erasure, stateStart: start,
+      obsoleteBefore: start ?? log?.journal.latest?.lowerBound ?? .zero)
+  }
+
+  /// Returns whether a step of an erasure was due and has started. Such a step reads no input and needs no quota.
+  private func startErasing(after progress: QueryProgress) -> Bool {
+    guard phase == .idle, let erasures = services.owner.queries?.current(query)?.spec.erasures,
+      !erasures.pending.isEmpty, let session = loader?.session as? any ErasingSession
+    else { return false }
+    if retracts, !isErasurePostponed || hasSteppedSincePostponing,
+      let erasure = ErasureStep.next(in: erasures, after: progress.erasure)
+    {
+      retract(erasure, in: session, after: progress)
+      return true
+    }
+    // While ordinary steps succeed, they continue a sweep that has begun.
+    guard let offset = compactsPast, let start = progress.state.stored?.start, start <= offset,
+      progress.state.sweep == nil || !wantsSteps || !hasStepped
+    else { return false }
+    (phase, isErasing) = (.evaluating, true)
+    session.sweep(
+      .init(position: progress.state.sweep?.position, bytesMax: services.tuning.stepBytes / 4),
+      reply: resume { run, result in
+        switch result {
+        case .success(let result): run.commitErasing(result, progress)
+        case .failure(let error): run.fail(QueryFailure(error))
+        }
+      })
+    return true
+  }
+
+  private func retract(
+    _ erasure: StateErasures.Entry, in session: any ErasingSession, after before: QueryProgress
+  ) {
+    // A refresh would show the part of a transaction that the view has stored.
+    if query.spec.settings["refresh"] != nil, hasStepped, source?.planner.isUnpublished == true {
+      return postponeErasure()
+    }
+    (phase, isErasing) = (.evaluating, true)
+    erasureStep = ErasureStep(erasure, of: query, at: before.input, in: session, services: services)
+    { [weak self] outcome in
+      guard let self else { return }
+      switch outcome {
+      case .failure(let failure) where failure.isTemporary: fail(failure)
+      case .failure(let failure): failRetraction(failure)
+      case .success(nil): postponeErasure()
+      case .success(let result?):
+        // The source may hold erased records, and the next step must find out what the state now waits for.
+        source.take()?.stop()
+        var progress = before
+        let first = before.changes + result.removals.lowerBound
+        progress.erasure = AppliedErasure(
+          id: erasure.id,
+          retraction: .init(
+            journalOffset: log?.journal.latest?.upperBound ?? journalEnd,
+            changes: first..<first + result.removals.count))
+        isErasurePostponed = false
+        commitErasing(result.step, progress)
+      }
+    }
+    erasureStep?.start()
+  }
+
+  private func postponeErasure() {
+    let wasPostponed = isErasurePostponed
+    (phase, isErasing, isErasurePostponed, hasSteppedSincePostponing) = (.idle, false, true, false)
+    if !wasPostponed { erasureAdvanced() }
+    proceed()
+  }
+
+  private func failRetraction(_ failure: QueryFailure) {
+    stop()
+    retractionFailed(failure)
+  }
+
+  private func commitErasing(_ result: StepResult, _ planned: QueryProgress) {
+    guard let journal = log?.journal, let end = journal.latest?.upperBound,
+      var frames = makeFrames()
+    else { return }
+    var progress = planned
+    frames.add(state: result.changes)
+    if query.kind == .view, let output {
+      frames.add(output: result.output, to: output, keylessShard: 0)
+      progress.changes += result.output.count - frames.oversized.count
+      do throws(QueryFailure) {
+        _ = try dropOversized(in: frames)
+        try checkIsOpen(output, role: "output", for: frames)
+      } catch {
+        return failRetraction(error)
+      }
+    }
+    _ = beginGroup(of: frames, result, at: end, in: journal, &progress)
+    write(frames, progress) { [progress] run in
+      run.adopt(progress, result)
+      if result.sweep == .finished { run.services.totals.count(\.sweeps) }
+      if result.sweep == nil {
+        run.retracted()
+        run.erasureAdvanced()
+      }
+      run.changed()
+      run.proceed()
+    }
   }
 
   // MARK: Writing

@@ -15,9 +15,11 @@ package final class QueryRunner {
   private static let shortageChecksMax = 60
   /// A query that has just moved may fail a few times while its shards follow.
   private static let arrivalRetriesMax = 4
+  /// After a retraction has failed, ordinary steps run for this long, because their records may remove the cause.
+  private static let retractionPause = Duration.seconds(30)
   static let statementChanged = RowsFailure.interrupted("The view's statement has just changed.")
 
-  private(set) var query: ContinuousQuery
+  package private(set) var query: ContinuousQuery
   let reads: RowReads
   private let services: QueryServices
   private let readRows: StepSource.RowsReader
@@ -38,6 +40,11 @@ package final class QueryRunner {
   private var isAdopting = false
   private var lastSkip: String?
   private var lastRejection: String?
+  /// Why the last retraction failed, until the next attempt is due.
+  private var retractionFailure: QueryFailure?
+  /// See `QueryRun.compactsPast`.
+  private var compactsPast: Offset?
+  private var wakeErasureDriver: (() -> Void)?
 
   private var engine: Engine { services.engine }
   private var executor: any Executor { query.journal.executor }
@@ -72,9 +79,14 @@ package final class QueryRunner {
     run.skipped = { [weak self] in self?.skipped($0) }
     run.stepped = { [weak self] in self?.stepped($0, $1) }
     if settings.replacement != nil { run.caughtUp = { [weak self] in self?.adoptReplacement() } }
+    (run.retracts, run.compactsPast) = (retractionFailure == nil, compactsPast)
+    run.erasureAdvanced = { [weak self] in self?.erasuresChanged() }
+    run.retracted = { [weak self] in self?.forgetQuotedRecords() }
+    run.retractionFailed = { [weak self] in self?.retractionFailed($0) }
     run.setStepping(isStepping)
     changed()
     run.start()
+    erasuresChanged()
   }
 
   func update(to now: ContinuousQuery) {
@@ -85,8 +97,18 @@ package final class QueryRunner {
     let isSwitch = now.statementNumber != query.statementNumber && !isReset
     // The tails of waiting reads belong to the inputs of the previous statement.
     if now.statementNumber != query.statementNumber { reads.failAll(Self.statementChanged) }
+    let (hasNewFile, erasures) = (now.stateName != query.stateName, query.spec.erasures)
     query = now
+    if now.spec.erasures != erasures { erasuresChanged() }
     guard isReset || isChanged else {
+      if hasNewFile { standby.take()?.close() }
+      // An erasure does not wait for the next retry.
+      if hasNewFile
+        || run == nil && now.spec.erasures.pending.last?.id ?? 0 > erasures.pending.last?.id ?? 0
+      {
+        if let run { skip = run.skip }
+        return start()
+      }
       run?.setStepping(isStepping)
       return changed()
     }
@@ -203,6 +225,58 @@ package final class QueryRunner {
       scheduleRetry(after: Self.shortageInterval, checks: checks + 1)
     }
     retryTimer = executor.schedule(after: delay) { retry(()) }
+  }
+
+  // MARK: Erasures
+
+  package var erasureProgress: ErasureProgress {
+    let journal = run?.erasureJournal
+    var obstacle = retractionFailure.map { "The retraction has failed. \($0.redactedMessage)" }
+    if journal == nil, let reason = setback ?? (run == nil ? failure : nil) {
+      obstacle = obstacle ?? "The state cannot be changed. \(reason.redactedMessage)"
+    } else if run?.isErasurePostponed == true {
+      obstacle =
+        "A transaction, snapshot or window is partly published, and the erasure follows its end."
+        + (isStepping ? "" : " Resume the \(query.kind.rawValue).")
+    }
+    return ErasureProgress(journal: journal, obstacle: obstacle)
+  }
+
+  /// Restates the state until recovery no longer needs the journal up to `offset`.
+  package func compactJournal(past offset: Offset) {
+    guard compactsPast != offset else { return }
+    compactsPast = offset
+    guard let run else { return start() }
+    run.compactsPast = offset
+    run.setStepping(isStepping)
+  }
+
+  private func erasuresChanged() {
+    guard !query.spec.erasures.pending.isEmpty, let queries = services.owner.queries else { return }
+    wakeErasureDriver = wakeErasureDriver ?? queries.driveErasures(self, queries)
+    wakeErasureDriver?()
+  }
+
+  /// These texts can quote erased records.
+  private func forgetQuotedRecords() {
+    (lastSkip, lastRejection) = (nil, nil)
+    if let text = status.lastError?.redactedMessage { status.lastError?.message = text }
+    if let text = failure?.redactedMessage { failure?.message = text }
+  }
+
+  private func retractionFailed(_ reason: QueryFailure) {
+    services.warn(
+      "an erasure in the \(query.kind.rawValue) \(query.name) has failed: \(reason.redactedMessage)"
+    )
+    retractionFailure = reason
+    let retry = executor.confine { [weak self] (_: Void) in
+      guard let self else { return }
+      retractionFailure = nil
+      run?.retracts = true
+      run?.setStepping(isStepping)
+    }
+    executor.schedule(after: Self.retractionPause) { retry(()) }
+    start()
   }
 
   // MARK: Progress

@@ -1,9 +1,10 @@
 // Runs continuous queries and views in worker processes, several sessions per worker.
 import NIOCore
+import SQLErasure
 import Synchronization
 import Wire
 
-package final class ContinuousPool: ContinuousRunner {
+package final class ContinuousPool: ErasingRunner {
   /// Validations and reads of rows fail as busy if this many jobs wait for their worker.
   fileprivate static let waitingMax = 4096
 
@@ -39,9 +40,22 @@ package final class ContinuousPool: ContinuousRunner {
     _ definition: ContinuousDefinition,
     reply: @escaping @Sendable (Result<ContinuousPlan, SQLError>) -> Void
   ) {
+    analyze(.validate(definition), reply: reply)
+  }
+
+  package func trace(
+    _ definition: ContinuousDefinition,
+    reply: @escaping @Sendable (Result<StatementTrace, SQLError>) -> Void
+  ) {
+    analyze(.trace(definition), reply: reply)
+  }
+
+  private func analyze<Value: MessageField & Sendable>(
+    _ call: ContinuousCall, reply: @escaping @Sendable (Result<Value, SQLError>) -> Void
+  ) {
     let queue = validationQueue
     guard queue.count < Self.waitingMax else { return host.later { reply(.failure(.queueIsFull)) } }
-    queue.add(.call(.init(nil, .validate(definition), reply: reply)))
+    queue.add(.call(.init(nil, call, reply: reply)))
     queue.dispatch(later: host.later)
   }
 
@@ -110,7 +124,7 @@ package final class ContinuousPool: ContinuousRunner {
   }
 }
 
-private final class PooledSession: ContinuousSession {
+private final class PooledSession: ErasingSession {
   private let ticket: SessionTicket
   /// Nil if the session was not admitted.
   private let queue: ContinuousQueue?
@@ -129,6 +143,26 @@ private final class PooledSession: ContinuousSession {
     _ step: ContinuousStep, reply: @escaping @Sendable (Result<StepResult, SQLError>) -> Void
   ) {
     submit(.init(ticket, .step(step), reply: reply) { $0.isValid(for: step, inputCount: $1) })
+  }
+
+  func search(
+    _ request: StateErasureRequest?,
+    reply: @escaping @Sendable (Result<StateSearchProgress, SQLError>) -> Void
+  ) {
+    submit(.init(ticket, .search(request), reply: reply))
+  }
+
+  func retract(
+    keeping later: ContinuousStep,
+    reply: @escaping @Sendable (Result<RetractionResult, SQLError>) -> Void
+  ) {
+    submit(.init(ticket, .retract(later), reply: reply))
+  }
+
+  func sweep(
+    _ sweep: ContinuousStep.Sweep, reply: @escaping @Sendable (Result<StepResult, SQLError>) -> Void
+  ) {
+    submit(.init(ticket, .sweep(sweep), reply: reply))
   }
 
   func replay(_ changes: [ByteBuffer], reply: @escaping @Sendable (SQLError?) -> Void) {

@@ -31,7 +31,7 @@ struct StreamsErase: ClientCommand {
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    let keys = try readKeys()
+    let keys = try Self.readKeys(key, files: keyFile)
     let client = try response.client()
     let subject = "\(Readable.count(keys.count, "key")) from stream \"\(name)\""
     if dryRun {
@@ -58,9 +58,9 @@ struct StreamsErase: ClientCommand {
       "\nThe bytes are removed. In a cluster, NATS keeps them until it compacts its files.\n")
   }
 
-  private func readKeys() throws(CommandError) -> [String] {
-    var keys = key
-    for path in keyFile { keys += try Self.lines(of: path) }
+  static func readKeys(_ given: [String], files: [String]) throws(CommandError) -> [String] {
+    var keys = given
+    for path in files { keys += try Self.lines(of: path) }
     // An empty key is most likely an unset shell variable.
     guard !keys.isEmpty, !keys.contains("") else {
       throw CommandError(
@@ -149,10 +149,11 @@ private func waitingFor(_ erasure: JSONValue) -> String {
 
 extension Client {
   /// Returns the erasure once it is done, and reports each new reason for the delay on standard error.
-  fileprivate func waitForRemoval(_ erasure: JSONValue, in stream: String) throws(CommandError)
+  func waitForRemoval(_ erasure: JSONValue, in stream: String, of collection: String = "streams")
+    throws(CommandError)
     -> JSONValue
   {
-    let path = ClientRequest.path("streams", stream, "erasures", erasure["id"]?.displayText ?? "")
+    let path = ClientRequest.path(collection, stream, "erasures", erasure["id"]?.displayText ?? "")
     var (erasure, reported, pause) = (erasure, "", Duration.milliseconds(200))
     while erasure["state"] != "done" {
       if waitingFor(erasure) != reported {

@@ -17,7 +17,7 @@ struct ViewsCommand: ParsableCommand {
       ContinuousList<ViewKind>.self, ShowCommand<ViewKind>.self, ViewsCreate.self, ViewsUpdate.self,
       ViewsRows.self,
       ViewsGet.self, DeleteCommand<ViewKind>.self, ActionCommand<PauseContinuous<ViewKind>>.self,
-      ContinuousResume<ViewKind>.self, ContinuousReset<ViewKind>.self,
+      ContinuousResume<ViewKind>.self, ContinuousReset<ViewKind>.self, ViewsErase.self,
     ], defaultSubcommand: ContinuousList<ViewKind>.self)
 }
 

@@ -32,12 +32,15 @@ package struct ErasureStatus: Sendable {
 extension Engine {
   /// Hides the existing records of `keys` on every node, and schedules their removal from storage. A call that fails
   /// can be repeated.
+  /// - Parameter limits: For each shard, the offset from which records are kept, instead of its tail. The stream of a
+  ///   view requires it, because its later changes must still add up to its rows.
   package func erase(
-    keys: [[UInt8]], in stream: Stream, origin: ErasureOrigin? = nil, on executor: any Executor,
+    keys: [[UInt8]], in stream: Stream, before limits: [Offset]? = nil,
+    origin: ErasureOrigin? = nil, on executor: any Executor,
     reply: @escaping CatalogReply<ErasureReceipt>
   ) {
     let finish: CatalogReply<ErasureReceipt> = { result in executor.run { reply(result) } }
-    guard stream.view == nil, !ResourceName.isSystemStream(stream.name) else {
+    guard stream.view == nil || limits != nil, !ResourceName.isSystemStream(stream.name) else {
       let reason = "records cannot be erased from a system stream or from the stream of a view."
       return finish(.failure(.invalid(field: "key", reason: reason)))
     }
@@ -50,7 +53,7 @@ extension Engine {
       if let error {
         return finish(.failure(error == .gone ? .notFound : .failed("\(error)", applied: .no)))
       }
-      let ends = stream.shards.map(\.tail)
+      let ends = limits ?? stream.shards.map(\.tail)
       let stored: CatalogReply<Stream> = onSuccess(else: finish) { [self] changed in
         let receipt = ErasureReceipt(
           id: changed.erasures?.generation ?? 0, stream: changed, ends: ends)

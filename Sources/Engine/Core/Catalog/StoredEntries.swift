@@ -31,6 +31,7 @@ package struct StoredStream: DirectoryDocument {
     if spec.tier != nil { features.insert(.tiering) }
     if erasures != nil { features.insert(.erasure) }
     if table != nil { features.insert(.tables) }
+    if table?.spec.erasures.pending.isEmpty == false { features.insert(.stateErasure) }
     return features
   }
 

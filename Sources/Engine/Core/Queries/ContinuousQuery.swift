@@ -37,6 +37,7 @@ package struct QuerySpec: Sendable, Equatable {
   package var dismissedRejections = 0
   /// The name of the token that created the query or view. Nil if authentication was off, or before version 0.3.
   package var createdBy: String?
+  package var erasures = StateErasures()
 
   package init(
     settings: JSONValue, inputs: [Input] = [], into: ConnectorSpec.Use? = nil,

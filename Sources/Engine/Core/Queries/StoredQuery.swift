@@ -34,6 +34,7 @@ package struct StoredQuery: DirectoryDocument {
     {
       features.insert(.tables)
     }
+    if !spec.erasures.pending.isEmpty { features.insert(.stateErasure) }
     return features
   }
 
@@ -73,6 +74,7 @@ package struct StoredQuery: DirectoryDocument {
     document.storeCreator(spec.createdBy)
     if spec.needsReset { document["needs_reset"] = true }
     if spec.dismissedRejections > 0 { document["dismissed"] = .int(spec.dismissedRejections) }
+    if spec.erasures != StateErasures() { document["erasures"] = spec.erasures.value }
     return .object(document)
   }
 }
@@ -109,6 +111,7 @@ extension StoredQuery {
       journal: ShardID(try reader.unsigned("journal")))
     spec.needsReset = reader["needs_reset"] == true
     spec.dismissedRejections = Int(reader["dismissed"]?.asInteger ?? 0)
+    spec.erasures = try reader.optional("erasures") { StateErasures($0) } ?? StateErasures()
   }
 }
 

@@ -41,7 +41,7 @@ enum ErasureHandlers {
     request.respond(response)
   }
 
-  private static func parseKeys(_ body: JSONValue?) throws(Problem) -> [[UInt8]] {
+  static func parseKeys(_ body: JSONValue?) throws(Problem) -> [[UInt8]] {
     let names = ["key", "keys", "key_base64"]
     let fields = try JSONFields(body ?? [:], known: names)
     let given = names.filter { fields[$0] != nil }
@@ -116,8 +116,7 @@ enum ErasureHandlers {
         + "GET /v1/streams/\(stream.name)/erasures.")
   }
 
-  private static func document(_ erasure: ErasureStatus.Request, waitingFor: String?) -> JSONObject
-  {
+  static func document(_ erasure: ErasureStatus.Request, waitingFor: String?) -> JSONObject {
     let isDone = erasure.completedAt != nil
     let reasons: [String] = isDone ? [] : [waitingFor].compactMap { $0 }
     return [

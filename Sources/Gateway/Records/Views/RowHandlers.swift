@@ -133,7 +133,7 @@ package enum RowHandlers {
   ///
   /// A view quotes a text key that looks like JSON, to keep the groups `5` and `"5"` apart, but a client that asks for
   /// `5` wants whichever exists. A table stores its keys unchanged, so there `"5"` is the key of an unrelated row.
-  private static func storedKeys(for text: String, isTable: Bool) -> [ByteBuffer] {
+  package static func storedKeys(for text: String, isTable: Bool) -> [ByteBuffer] {
     // URLs cannot have these path segments, so clients quote them.
     if text == "\".\"" || text == "\"..\"" {
       return [ByteBuffer(string: text.filter { $0 == "." })]

@@ -18,7 +18,11 @@ extension Queries {
     }
     self.init(
       engine: engine, runner: runner, clock: clock, tuning: tuning, adoptReplacement: adopt,
-      reportGap: { engine.setComplete(false, ofTable: $0, on: $1) { _ in } }, warn: warn)
+      reportGap: { engine.setComplete(false, ofTable: $0, on: $1) { _ in } },
+      driveErasures: { runner, queries in
+        let driver = StateErasureDriver(runner, of: queries)
+        return { driver.wake() }
+      }, warn: warn)
   }
 
   /// Applies settings that keep the state.

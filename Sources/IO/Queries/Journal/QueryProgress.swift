@@ -1,4 +1,5 @@
 // The position that a query or view commits with each step, and its JSON form in the journal.
+import EngineCore
 import NIOCore
 import Wire
 
@@ -39,6 +40,8 @@ struct QueryProgress: Equatable, Sendable {
   var clearedThrough: ByteBuffer?
   /// Whether a view's rows may have only a part of a commit or refresh that is too large for one step.
   var isPublishing = false
+  /// It outlasts a reset.
+  var erasure: AppliedErasure?
 }
 
 // MARK: JSON
@@ -82,6 +85,7 @@ extension QueryProgress {
     }
     if clearedThrough != nil { document["cleared"] = bytes(clearedThrough) }
     if isPublishing { document["publishing"] = true }
+    if let erasure { document["erasure"] = [number(erasure.id), erasure.retraction.value] }
     return ByteBuffer(string: JSONValue.object(document).text())
   }
 
@@ -129,6 +133,11 @@ extension QueryProgress {
         start: Offset(try number(sweep["start"])), bytes: Int(try number(sweep["bytes"])),
         position: try bytes(sweep["position"]))
     }
+    let erasure = try document["erasure"].map { erasure in
+      AppliedErasure(
+        id: try number(erasure[0]),
+        retraction: try need(StateErasures.Retraction(try need(erasure[1]))))
+    }
     return QueryProgress(
       generation: try number(document["generation"]),
       input: InputPosition(tables: tables, watermarkMilliseconds: document["watermark"]?.asInteger),
@@ -136,7 +145,7 @@ extension QueryProgress {
         recordsIn: counts[0], recordsOut: counts[1], rejections: Array(counts.dropFirst(2))),
       changes: Offset(try number(document["changes"])),
       state: StateLog(stored: stored, sweep: sweep), clearedThrough: try bytes(document["cleared"]),
-      isPublishing: document["publishing"] == true)
+      isPublishing: document["publishing"] == true, erasure: erasure)
   }
 }
 

@@ -185,6 +185,11 @@ final class StateLoader {
 }
 
 extension ContinuousQuery {
-  /// The name of the state file. The creation time distinguishes it from a file that another store left behind.
-  var stateName: String { "\(kind.rawValue)-\(incarnation)-\(createdAt.milliseconds)" }
+  /// The name of the state file. It changes after an erasure, so that no node keeps a file with erased bytes.
+  var stateName: String {
+    firstStateName + (spec.erasures.sweptThrough == 0 ? "" : "-\(spec.erasures.sweptThrough)")
+  }
+
+  /// The creation time distinguishes the file from one that another store left behind.
+  var firstStateName: String { "\(kind.rawValue)-\(incarnation)-\(createdAt.milliseconds)" }
 }

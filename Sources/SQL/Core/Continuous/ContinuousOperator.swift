@@ -1,4 +1,5 @@
 // The part of the engine that differs between kinds of statements.
+import SQLErasure
 import Wire
 
 protocol ContinuousOperator: AnyObject {
@@ -10,6 +11,10 @@ protocol ContinuousOperator: AnyObject {
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError)
   /// See `AggregatePlan.keyResults`.
   var keyResults: [Int?] { get }
+
+  /// This method and the next are not called for `latest` inputs.
+  func trace(ofInput input: Int) -> InputTrace
+  func retractor(of target: ErasureTarget) -> Retractor
 }
 
 extension ContinuousOperator {

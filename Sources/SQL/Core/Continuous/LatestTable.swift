@@ -3,7 +3,7 @@ import Wire
 
 final class LatestTable {
   let store: RecordStore
-  private let input: Int
+  let input: Int
   private let name: String
   private let state: StateFile
   /// A view counts only its own rows.

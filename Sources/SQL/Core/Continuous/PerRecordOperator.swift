@@ -1,5 +1,6 @@
 // Runs a query's statement once for each source record.
 import NIOCore
+import SQLErasure
 import Wire
 
 /// If the source is a table, so is the output: a record that is a delete, or has no result, becomes `null`.
@@ -12,6 +13,7 @@ final class PerRecordOperator: ContinuousOperator {
   private let connection: SQLConnection
   /// Whether the result is just the source record, under its own key.
   private let copiesRecords: Bool
+  private let keepsKeys: Bool
   private var outputTime: RecordExpression?
   /// Whether the last result that was examined had the event time of its source record.
   private var keepsTime = false
@@ -25,7 +27,12 @@ final class PerRecordOperator: ContinuousOperator {
     copiesRecords =
       RowEncoder(statement.compiled).columns.map(\.isStar) == [true]
       && statement.definition.key == nil
+    keepsKeys = statement.definition.key == nil
   }
+
+  func trace(ofInput input: Int) -> InputTrace { InputTrace(keepsKey: keepsKeys) }
+
+  func retractor(of target: ErasureTarget) -> Retractor { Retractor() }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
     let (isTable, tracksTime) = (source.isTable, step.outputTime != nil)

@@ -1,6 +1,7 @@
 // Evaluates the steps of a view with `refresh`: stores its inputs, runs its statement again, and emits the differences.
 import CSQLite
 import NIOCore
+import SQLErasure
 import Wire
 
 /// A table is stored by key. A stream is stored by time, shard and offset, so that `keep` deletes one range.
@@ -76,6 +77,23 @@ package final class RefreshEvaluator: StepEvaluator {
   }
 
   package func stageRows() -> [Int] { [] }
+
+  package func trace(ofInput input: Int) -> InputTrace { .earlierRows }
+
+  package var recomputesRows: Bool { true }
+
+  package func retractor(of target: ErasureTarget) -> Retractor {
+    guard let input = target.input else { return Retractor() }
+    guard !statement.inputs[input].isTable else {
+      return Retractor(
+        searches: [StateSearch(latestRecordsIn: stores[input].keyspace, target)],
+        needsLaterRecords: true)
+    }
+    let search = stores[input].search(target) { [state, currentKey] () throws(SQLError) in
+      try state.delete(currentKey)
+    }
+    return Retractor(searches: [search])
+  }
 
   package func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration)
     throws(SQLError)

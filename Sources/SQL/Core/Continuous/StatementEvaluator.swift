@@ -1,4 +1,5 @@
 // Evaluates the steps of one statement, in its half of a state file.
+import SQLErasure
 import Wire
 
 package final class StatementEvaluator: StepEvaluator {
@@ -79,6 +80,40 @@ package final class StatementEvaluator: StepEvaluator {
     result.fields.merge(statement.compiled.takeObservations())
     result.fields.notes.formUnion(latestTables.compactMap(\.scanWarning))
     return result
+  }
+
+  // MARK: Erasure
+
+  package func trace(ofInput input: Int) -> InputTrace {
+    guard statement.inputs[input].role == .latest else { return evaluator.trace(ofInput: input) }
+    guard statement.kind == .view else { return InputTrace() }
+    return InputTrace(
+      gap: "The key's record is removed from the joined table, but the rows keep the values that "
+        + "they have taken from it.")
+  }
+
+  package var recomputesRows: Bool { evaluator is TableView }
+
+  package func retractor(of target: ErasureTarget) -> Retractor {
+    guard let table = latestTables.first(where: { $0.input == target.input }) else {
+      return evaluator.retractor(of: target)
+    }
+    return Retractor(
+      searches: [StateSearch(latestRecordsIn: table.store.keyspace, target)],
+      needsLaterRecords: true)
+  }
+
+  package func correct(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration)
+    throws(SQLError) -> StepResult
+  {
+    guard statement.kind == .query else {
+      return try run(step, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
+    }
+    statement.connection.deadline = .cpuTime(timeLimit)
+    let output = StepOutput(for: step, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
+    for table in latestTables { try table.apply(step, output: output) }
+    try eventTime?.restore(step, output: output)
+    return output.finish()
   }
 }
 

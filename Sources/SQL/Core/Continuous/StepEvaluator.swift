@@ -1,4 +1,5 @@
 // The interface through which the engine runs the steps of a definition.
+import SQLErasure
 import Wire
 
 /// Evaluates the steps of one definition, in its half of a state file.
@@ -9,4 +10,20 @@ package protocol StepEvaluator: AnyObject {
   func stageRows() throws(SQLError) -> [Int]
   func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration) throws(SQLError)
     -> StepResult
+
+  func trace(ofInput input: Int) -> InputTrace
+  /// See `StatementTrace.recomputesRows`.
+  var recomputesRows: Bool { get }
+  func retractor(of target: ErasureTarget) -> Retractor
+  /// Like `run` for the records of an erasure, except that a query only changes its state and has no output.
+  func correct(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration) throws(SQLError)
+    -> StepResult
+}
+
+extension StepEvaluator {
+  package func correct(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration)
+    throws(SQLError) -> StepResult
+  {
+    try run(step, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
+  }
 }

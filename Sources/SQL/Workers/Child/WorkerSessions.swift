@@ -58,6 +58,11 @@ final class WorkerSessions {
       return engine.opening
     case .step(let step): return try session(id).step(step, timeLimit: limits.timeLimit)
     case .rows(let request): return try session(id).rows(request)
+    case .trace(let definition): return try ContinuousEngine.trace(definition)
+    case .search(let request): return try session(id).search(request)
+    case .retract(let later):
+      return try session(id).retract(keeping: later, timeLimit: limits.timeLimit)
+    case .sweep(let sweep): return try session(id).sweep(sweep)
     case .replay(let changes): try session(id).replay(changes)
     case .commit(let version): try session(id).commit(version)
     case .release(let snapshot): try session(id).release(snapshot: snapshot)

@@ -7,6 +7,7 @@
 //
 // The methods mirror `ContinuousSession`, which states their contract. See docs/sql-reference.md for the semantics.
 import NIOCore
+import SQLErasure
 import Wire
 
 /// After `step`, `replay` or `commit` has thrown, the caller must release the engine, which rolls back.
@@ -18,6 +19,8 @@ package final class ContinuousEngine {
   private let replacement: (any StepEvaluator)?
   /// Nil once the file is known to match the definition.
   private var pendingSwitch: StatementSwitch?
+  /// The erasure whose search has begun.
+  private var eraser: StateEraser?
   private let reader: ViewFileReader
   private let stateBytesMax: Int
   private let recordBytesMax: Int
@@ -34,6 +37,18 @@ package final class ContinuousEngine {
       }
     }
     return plan(plans[0], replacement: plans.dropFirst().first)
+  }
+
+  package static func trace(_ definition: ContinuousDefinition) throws(SQLError) -> StatementTrace {
+    let state = try StateFile.open(path: ":memory:", isTemporary: true)
+    var trace = StatementTrace()
+    for (index, part) in ([definition] + definition.replacement).enumerated() {
+      let evaluator = try Self.evaluator(of: part, in: state)
+      trace.inputs += evaluator.plan.inputs.indices.map { evaluator.trace(ofInput: $0) }
+      trace.recomputesRows = trace.recomputesRows || evaluator.recomputesRows
+      if index == 0 { trace.isStateless = evaluator.plan.isStateless }
+    }
+    return trace
   }
 
   private static func plan(_ current: ContinuousPlan, replacement: ContinuousPlan?)
@@ -96,10 +111,7 @@ package final class ContinuousEngine {
     let bytesBefore = try state.size().bytes
     var result = try evaluate(step, timeLimit: timeLimit)
     if let sweep = step.sweep { result.sweep = try state.sweep(sweep) }
-    let stageRows = try current.stageRows()
-    result.changes = try state.takeChanges()
-    result.size = try state.size()
-    result.size.stageRows = stageRows
+    try finish(&result)
     // A step that frees space succeeds even above the limit.
     guard result.size.bytes <= max(stateBytesMax, bytesBefore) else {
       throw SQLError(
@@ -109,6 +121,49 @@ package final class ContinuousEngine {
           + "create a statement with fewer groups, a shorter window or `keep`.")
     }
     if Invariants.isEnabled { checkInvariants(of: result, for: step) }
+    return result
+  }
+
+  private func finish(_ result: inout StepResult) throws(SQLError) {
+    let stageRows = try current.stageRows()
+    result.changes = try state.takeChanges()
+    result.size = try state.size()
+    result.size.stageRows = stageRows
+  }
+
+  package func search(_ request: StateErasureRequest?) throws(SQLError) -> StateSearchProgress {
+    if let request {
+      if try StateEraser.mustWait(for: current, in: state) { return .postponed }
+      let evaluators: [any StepEvaluator] = replacement.map { [current, $0] } ?? [current]
+      eraser = StateEraser(request, evaluators: evaluators, in: state)
+    }
+    return try eraser?.search() ?? .postponed
+  }
+
+  /// The limit on the state's size does not apply, because an erasure must always be possible.
+  package func retract(keeping later: ContinuousStep, timeLimit: Duration) throws(SQLError)
+    -> RetractionResult
+  {
+    guard let eraser = eraser.take() else { preconditionFailure("a retraction needs a search") }
+    try state.begin()
+    var result = RetractionResult()
+    // This frees the state of the previous statement, which has not been searched.
+    while let differences = try pendingSwitch?.advance() { result.step.output += differences }
+    pendingSwitch = nil
+    let output = try eraser.retract(
+      keeping: later, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
+    let start = result.step.output.count
+    result.removals = start..<start + output.removals.count
+    result.step.output += output.removals + output.results
+    try finish(&result.step)
+    return result
+  }
+
+  package func sweep(_ sweep: ContinuousStep.Sweep) throws(SQLError) -> StepResult {
+    try state.begin()
+    var result = StepResult()
+    result.sweep = try state.sweep(sweep)
+    try finish(&result)
     return result
   }
 

@@ -2,6 +2,7 @@
 //
 // The server sends one `call` at a time, and the worker answers each with `returned`, whose body is a `Result`.
 import NIOCore
+import SQLErasure
 import Wire
 
 /// A request to a continuous worker. On the socket, it follows the number of its session.
@@ -18,19 +19,29 @@ package enum ContinuousCall: Sendable {
   case rows(RowsRequest)
   case release(snapshot: Int)
   case close
+  /// Returns a `StatementTrace`.
+  case trace(ContinuousDefinition)
+  /// Returns a `StateSearchProgress`.
+  case search(StateErasureRequest?)
+  /// Returns a `RetractionResult`.
+  case retract(ContinuousStep)
+  /// Returns a `StepResult`.
+  case sweep(ContinuousStep.Sweep)
 
   /// Whether the session ends if this call fails.
   package var isFatalOnFailure: Bool {
     switch self {
-    case .open, .step, .replay, .commit: true
-    case .validate, .rows, .release, .close: false
+    case .open, .step, .replay, .commit, .search, .retract, .sweep: true
+    case .validate, .rows, .release, .close, .trace: false
     }
   }
 
   /// The frames that follow the message's body.
   package var attachments: [ByteBuffer] {
-    guard case .step(let step) = self else { return [] }
-    return step.batches.flatMap(\.records.chunk.buffers)
+    switch self {
+    case .step(let step), .retract(let step): step.batches.flatMap(\.records.chunk.buffers)
+    default: []
+    }
   }
 }
 
@@ -43,7 +54,7 @@ package struct Acknowledgement: MessageField, Sendable {
 
 extension ContinuousCall: MessageField {
   private enum Tag: UInt8, MessageField {
-    case validate, open, step, replay, commit, rows, release, close
+    case validate, open, step, replay, commit, rows, release, close, trace, search, retract, sweep
   }
 
   package func write(to body: inout ByteBuffer) {
@@ -72,6 +83,18 @@ extension ContinuousCall: MessageField {
       body.put(Tag.release)
       body.put(Int64(snapshot))
     case .close: body.put(Tag.close)
+    case .trace(let definition):
+      body.put(Tag.trace)
+      body.put(definition)
+    case .search(let request):
+      body.put(Tag.search)
+      body.put(request)
+    case .retract(let later):
+      body.put(Tag.retract)
+      body.put(later)
+    case .sweep(let sweep):
+      body.put(Tag.sweep)
+      body.put(sweep)
     }
   }
 
@@ -85,6 +108,10 @@ extension ContinuousCall: MessageField {
     case .rows: self = .rows(try body.take())
     case .release: self = .release(snapshot: Int(try body.take(Int64.self)))
     case .close: self = .close
+    case .trace: self = .trace(try body.take())
+    case .search: self = .search(try body.take(StateErasureRequest?.self))
+    case .retract: self = .retract(try body.take())
+    case .sweep: self = .sweep(try body.take())
     }
   }
 }

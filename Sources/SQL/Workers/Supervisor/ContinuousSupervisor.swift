@@ -54,6 +54,7 @@ final class ContinuousSupervisor {
     case .remove(let file):
       closeSessions(on: file)
       context.directory.remove(file: file)
+      context.directory.sync()
       context.placement.withLock { $0.release(file) }
     }
   }
@@ -88,7 +89,7 @@ final class ContinuousSupervisor {
   /// Starts the worker if the call needs that, and throws if the call's session has ended.
   private func prepare(for job: ContinuousJob.Call) throws(SQLError) {
     switch (job.call, job.session) {
-    case (.validate, _): try startWorker()
+    case (.validate, _), (.trace, _): try startWorker()
     case (.open, let ticket?):
       closeSessions(on: ticket.file)
       do {

@@ -26,6 +26,14 @@ struct StateDirectory: Sendable {
 
   func remove(file: String) { ContinuousEngine.removeFiles(at: "\(path)/\(file)") }
 
+  /// Makes removals durable, so that a file with erased data does not return after a power failure.
+  func sync() {
+    let descriptor = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
+    guard descriptor >= 0 else { return }
+    fsync(descriptor)
+    close(descriptor)
+  }
+
   func removeTemporaryFiles() {
     for name in WorkerDirectories.names(in: path) where name.hasPrefix(Self.temporaryPrefix) {
       unlink("\(path)/\(name)")

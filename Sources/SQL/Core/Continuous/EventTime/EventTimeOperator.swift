@@ -3,6 +3,7 @@
 // Wire/SQL/ContinuousStep.swift explains how the watermark moves, and docs/event-time.md what users can rely on.
 import CSQLite
 import NIOCore
+import SQLErasure
 import Wire
 
 /// Decides how long records are held and when the statement runs over them. It keeps nothing in memory between steps.
@@ -179,6 +180,64 @@ final class EventTimeOperator: ContinuousOperator {
     let id = RecordID(
       stream: statement.inputs[table.input].stream, shard: row.shard, offset: row.offset)
     if rejected.insert(id).inserted { output.reject(row, ofInput: table.input, reason, message) }
+  }
+
+  // MARK: Erasure
+
+  func trace(ofInput input: Int) -> InputTrace {
+    let (table, keyColumn) = (statement.inputs[input].table, statement.definition.key)
+    let keepsKey =
+      statement.definition.window == nil
+      ? input == 0 && keyColumn == nil : panes?.showsKey(of: table, as: keyColumn) == true
+    if let sessions = grouping as? SessionWindows {
+      let gap = "The sessions are not formed by the _key of one input, so they cannot be traced."
+      return InputTrace(gap: sessions.isByKey ? nil : gap, keepsKey: keepsKey)
+    }
+    return panes?.hasKeys(of: table) == false ? .ungrouped : InputTrace(keepsKey: keepsKey)
+  }
+
+  func retractor(of target: ErasureTarget) -> Retractor {
+    guard let input = target.input, let table = tables[input], trace(ofInput: input).gap == nil
+    else { return Retractor() }
+    if let search = (grouping as? SessionWindows)?.search(target)
+      ?? panes?.search(of: statement.inputs[input].table, target)
+    {
+      return Retractor(searches: [search], needsLaterRecords: true)
+    }
+    let search = table.store.search(target) { [state] in state.rowCount -= 1 }
+    return Retractor(searches: [search])
+  }
+
+  /// Adds records again that an erasure has removed with their panes or sessions, unless their windows have closed.
+  func restore(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
+    try grouping.begin(at: state.time(.closedWindows))
+    for (index, batch) in step.batches.enumerated() {
+      guard let table = tables[batch.input] else { continue }
+      try buffer.forEachRow(of: batch.records, includingHeaders: table.needsHeaders) {
+        row throws(SQLError) in
+        do throws(SQLError) {
+          try restore(row, to: table)
+        } catch {
+          guard error.isCausedByRecord else { throw error }
+        }
+        return true
+      }
+      output.result.progress[index].end = batch.records.range.upperBound
+    }
+    try grouping.flush()
+    try panes?.flush()
+  }
+
+  private func restore(_ row: RecordRow, to table: TimedTable) throws(SQLError) {
+    guard case .valid(let time) = try table.eventTime(of: row),
+      try filter?.evaluate(for: row, { $0.number ?? 0 != 0 }) ?? true
+    else { return }
+    if let sessions = grouping as? SessionWindows {
+      guard try sessions.wasErased(row, time: time) else { return }
+    } else if try grouping.isLate(row, time: time, in: table) {
+      return
+    }
+    try grouping.add(row, time: time, to: table)
   }
 
   private static func explainLate(_ time: Int64, watermark: Int64) -> String {

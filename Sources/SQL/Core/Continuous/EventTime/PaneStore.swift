@@ -179,6 +179,35 @@ final class PaneStore: SlotRows, ObjectEncoder {
     }
   }
 
+  // MARK: Erasure
+
+  /// Whether the panes are grouped by the `_key` of the source.
+  func hasKeys(of table: String) -> Bool { plan.term(withKeyOf: table) != nil }
+
+  /// Whether the result column with this name is that key.
+  func showsKey(of table: String, as name: String?) -> Bool {
+    guard let term = plan.term(withKeyOf: table) else { return false }
+    return zip(columns, plan.results).contains { column, result in
+      if case .slot(term) = result { column.name == name } else { false }
+    }
+  }
+
+  /// Returns nil unless the panes are grouped by the `_key` of the source.
+  func search(of table: String, _ target: ErasureTarget) -> StateSearch? {
+    guard let term = plan.term(withKeyOf: table) else { return nil }
+    let panes = KeyRange(.panes, in: .first)
+    let removal = StateSearch.Removal.call { [state] key, _ throws(SQLError) in
+      try state.delete(panes.start.followed(by: key))
+      state.rowCount -= 1
+    }
+    return StateSearch(panes, removal) { [self] _, value in
+      decode(value, into: &current)
+      return current.dropFirst(term).first?.withResult(.first) { stored -> Bool in
+        if case .text(let key) = stored { target.keys.contains(key) } else { false }
+      } ?? false
+    }
+  }
+
   // MARK: Windows
 
   func show(_ times: Range<Int64>, group: RawBytes) {

@@ -1,5 +1,6 @@
 // Session windows: runs of records of one group that are less than a gap apart.
 import NIOCore
+import SQLErasure
 import Wire
 
 /// A session lasts from its first record until the gap after its last. Its records are found by their group and time,
@@ -23,6 +24,8 @@ final class SessionWindows: TimeGrouping {
   /// A lower bound on the starts of the open sessions, and when a scan may raise it again.
   private var startBound: Int64?
   private var nextScanNanoseconds = Int64.min
+  /// The sessions that the latest erasure has removed, by a hash of their group.
+  private var erased: [UInt64: [Range<Int64>]] = [:]
 
   init(gap: Int64, by: String?, tables: [TimedTable], state: StateFile) throws(SQLError) {
     self.gap = gap
@@ -96,6 +99,35 @@ final class SessionWindows: TimeGrouping {
   }
 
   func nextClose() throws(SQLError) -> Int64? { try firstToEnd()?.session.upperBound }
+
+  /// Whether each session consists of the records of one key of one input.
+  var isByKey: Bool { tables.count == 1 && by?.text.filter { !$0.isWhitespace } == "_key" }
+
+  /// Returns a search that removes whole sessions. It requires `isByKey`.
+  func search(_ target: ErasureTarget) -> StateSearch {
+    erased = [:]
+    let keyspace = KeyRange(prefix: EventTimeKey.sessionsByGroup.prefix)
+    let removal = StateSearch.Removal.call { [self] key, _ throws(SQLError) in
+      guard let start = try state.get(keyspace.start.followed(by: key)) else { return }
+      defer { withExtendedLifetime((key, start)) {} }
+      let endAt = key.readableBytes - 8
+      let session = Self.session(StateEntry(key: key.rawBytes, value: start.rawBytes), endAt: endAt)
+      let group = key.rawBytes.part(from: 0, to: endAt)
+      try tables[0].delete(session, group: group)
+      try remove(session, of: Array(group))
+      erased[KeyHash.xxh64(group), default: []].append(session)
+    }
+    return StateSearch(keyspace, removal) { key, _ in
+      var decoder = StateDecoder(key)
+      return RowKeyLayout.soleTerm.matches(decoder.sized(), target.keys)
+    }
+  }
+
+  /// Whether the record was in a session that the latest erasure has removed.
+  func wasErased(_ row: RecordRow, time: Int64) throws(SQLError) -> Bool {
+    try setGroup(of: row)
+    return erased[KeyHash.xxh64(group.rawBytes)]?.contains { $0.contains(time) } ?? false
+  }
 
   /// Returns a time at or before the start of every open session. Long scans for it take at most 2% of the time.
   func earliestStart() throws(SQLError) -> Int64? {

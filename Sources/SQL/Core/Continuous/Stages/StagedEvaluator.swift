@@ -1,5 +1,6 @@
 // Evaluates the steps of a view with stages. A step passes its records through all stages, so they commit together.
 import NIOCore
+import SQLErasure
 import Wire
 
 package final class StagedEvaluator: StepEvaluator {
@@ -267,6 +268,56 @@ package final class StagedEvaluator: StepEvaluator {
     }
     counts.records += Int64(rows.count)
     return batches
+  }
+
+  // MARK: Erasure
+
+  package func trace(ofInput input: Int) -> InputTrace {
+    guard !statement.inputs[input].isTable else { return .earlierRows }
+    return InputTrace(
+      gap: "The view has several stages, whose state cannot be traced to the keys of this input.")
+  }
+
+  package var recomputesRows: Bool { stages.last?.evaluator.recomputesRows ?? true }
+
+  package func retractor(of target: ErasureTarget) -> Retractor {
+    guard let input = target.input else { return rowRetractor(of: target) }
+    guard statement.inputs[input].readsRows else { return Retractor() }
+    var retractor = Retractor(needsLaterRecords: true)
+    for stage in stages {
+      for (position, source) in stage.inputs.enumerated() {
+        var own = target
+        own.input = position
+        if source == input {
+          retractor.searches += stage.evaluator.retractor(of: own).searches
+        } else if source == nil, stage.evaluator.recomputesRows {
+          // A stage that only maps the table stores nothing, so its readers have the keys.
+          for var search in stage.evaluator.retractor(of: own).searches {
+            search.removal = .deleteRecord(isChecked: false)
+            search.match = { key, _ in Self.erasedKey(in: key, target.keys) }
+            retractor.searches.append(search)
+          }
+        }
+      }
+    }
+    return retractor
+  }
+
+  /// Each union wraps a key in a pair with the number of its arm.
+  private static func erasedKey(in key: RawBytes, _ keys: ErasedKeySet) -> ByteBuffer? {
+    if keys.contains(key) { return ByteBuffer(bytes: key) }
+    return RowKeyLayout.text(at: 1, in: key)?.withUnsafeBytes { erasedKey(in: $0, keys) }
+  }
+
+  private func rowRetractor(of target: ErasureTarget) -> Retractor {
+    var retractor = stages[stages.count - 1].evaluator.retractor(of: target)
+    retractor.finish = { [self, finish = retractor.finish] output throws(SQLError) in
+      try finish(output)
+      var counts = try self.counts(of: stages.count - 1)
+      counts.rows = Int64(state.rowCount)
+      try save(counts, of: stages.count - 1)
+    }
+    return retractor
   }
 
   // MARK: Counts

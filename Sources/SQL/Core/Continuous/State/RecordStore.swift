@@ -61,6 +61,8 @@ final class RecordStore: TableSource {
     show(from: .empty, to: nil)
   }
 
+  var keyspace: KeyRange { KeyRange(prefix: ByteBuffer(bytes: prefix)) }
+
   func contains(_ key: RawBytes) throws(SQLError) -> Bool { try state.get(expand(key)) != nil }
 
   /// Returns a copy that `StateRecord.read` can decode.

@@ -15,6 +15,8 @@ final class DeferredChanges {
     (self.state, range) = (state, scope[.deferredChanges])
   }
 
+  func keyspace(ofInput input: Int) -> KeyRange { KeyRange(prefix: fullKey(.empty, input)) }
+
   /// Call it at the start of each step.
   func load() throws(SQLError) {
     keys = []

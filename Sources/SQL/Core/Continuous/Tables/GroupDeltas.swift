@@ -1,6 +1,7 @@
 // Collects the changes of an aggregating view over tables, and applies them to its groups.
 import CSQLite
 import NIOCore
+import SQLErasure
 import Wire
 
 /// A group stores its number of rows, and for each slot a value or an `ExactTotal`. A slot that chooses a value, or is
@@ -52,6 +53,8 @@ final class GroupDeltas: DeltaSink {
     positionColumns = plan.inputColumns.count..<all.count
     columns = all.joined(separator: ", ")
   }
+
+  func rowKeyLayout(of table: String) -> RowKeyLayout? { plan.rowKeyLayout(of: table) }
 
   func prepare(_ delta: DerivedStatement) throws(SQLError) {
     if writer == nil {

@@ -1,12 +1,15 @@
 // Collects the changes of a view over tables that has one row for each joined row.
 import NIOCore
+import SQLErasure
 import Wire
 
 /// A row has the key of its record, or in a join a JSON array of the keys of its records.
 final class RowDeltas: DeltaSink {
   let columns: String
   private(set) var usedBytes = 0
-  private let keyCount: Int
+  /// For each element of a key, the table whose record key it is.
+  private let keyTables: [String?]
+  private var keyCount: Int { keyTables.count }
   private let removesHiddenMembers: Bool
   private let compiled: CompiledStatement
   private var encoders: [ObjectIdentifier: RowEncoder] = [:]
@@ -18,8 +21,8 @@ final class RowDeltas: DeltaSink {
   init(_ view: ViewOutline, _ join: JoinDeltas, of statement: ContinuousStatement) {
     let auxiliary = Set(statement.stage?.auxiliaryAliases.map(\.sqlQuoted) ?? [])
     removesHiddenMembers = statement.stage?.removesHiddenMembers == true
-    let keys = join.items.filter { !auxiliary.contains($0.qualifier) }.enumerated().map {
-      index, item in
+    let items = join.items.filter { !auxiliary.contains($0.qualifier) }
+    let keys = items.enumerated().map { index, item in
       "\(item.qualifier).\(item.table == nil ? "fullkey" : "_key") AS \(SQLText.marker)key\(index)"
     }
     // The statements order the tables differently.
@@ -27,8 +30,13 @@ final class RowDeltas: DeltaSink {
       view.sql(item) == "*" ? join.items.map { $0.qualifier + ".*" } : [view.text.source(of: item)]
     }
     columns = (keys + results).joined(separator: ", ")
-    keyCount = keys.count
+    keyTables = items.map(\.table)
     compiled = statement.compiled
+  }
+
+  func rowKeyLayout(of table: String) -> RowKeyLayout? {
+    let positions = keyTables.indices.filter { keyTables[$0] == table }
+    return positions.isEmpty ? nil : keyCount == 1 ? .recordKey : RowKeyLayout(positions: positions)
   }
 
   func prepare(_ delta: DerivedStatement) {

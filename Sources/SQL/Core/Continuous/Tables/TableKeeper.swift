@@ -1,5 +1,6 @@
 // Stores the current rows of a declared table, in the layout of a view's rows.
 import NIOCore
+import SQLErasure
 import Wire
 
 /// A row is the unchanged value of its key's latest record, so no SQL runs.
@@ -13,6 +14,10 @@ final class TableKeeper: ContinuousOperator {
     store = GroupStore(in: state)
     store.reportsChanges = false
   }
+
+  func trace(ofInput input: Int) -> InputTrace { InputTrace(rowKey: .recordKey) }
+
+  func retractor(of target: ErasureTarget) -> Retractor { store.retractor(.recordKey, target) }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
     // Each change is a key and then its new row, which is empty if the key has none.

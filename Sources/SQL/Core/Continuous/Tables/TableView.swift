@@ -1,6 +1,7 @@
 // Maintains a view over tables: retracts the joined rows of a key's old record, and adds those of its new one.
 import CSQLite
 import NIOCore
+import SQLErasure
 import Wire
 
 /// Collects joined rows with their signs, in any order, and applies their sum at the end of a step.
@@ -16,6 +17,8 @@ protocol DeltaSink: AnyObject {
   func add(_ row: DerivedStatement, sign: Int64, cause: RejectedRecord, output: StepOutput)
     throws(SQLError)
   func save(to store: GroupStore, output: StepOutput) throws(SQLError)
+  /// Returns where the keys of the view's rows have the record keys of this table, if they do.
+  func rowKeyLayout(of table: String) -> RowKeyLayout?
 }
 
 /// Invariant: the view's rows, with what the sink has collected, equal the statement over the stored records.
@@ -88,6 +91,18 @@ final class TableView: ContinuousOperator {
       }
       tables.append(table)
     }
+  }
+
+  func trace(ofInput input: Int) -> InputTrace {
+    sink.rowKeyLayout(of: tables[input].name).map { InputTrace(rowKey: $0) } ?? .earlierRows
+  }
+
+  func retractor(of target: ErasureTarget) -> Retractor {
+    guard let input = target.input else { return Retractor() }
+    let keyspaces = [tables[input].store.keyspace, deferred?.keyspace(ofInput: input)]
+    return Retractor(
+      searches: keyspaces.compactMap { $0 }.map { StateSearch(latestRecordsIn: $0, target) },
+      needsLaterRecords: true)
   }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {

@@ -8,6 +8,7 @@
 //     SELECT s1 / s2 FROM group WHERE s1 / s2 > 5            -- reads the slots of one group
 //
 // The second statement cannot name a field, so a column that is neither grouped nor aggregated is always found.
+import SQLErasure
 import Wire
 
 struct AggregatePlan {
@@ -118,6 +119,21 @@ struct AggregatePlan {
     return terms.indices.map { term in
       results.firstIndex { if case .slot(term) = $0 { true } else { false } }
     }
+  }
+
+  /// Returns the term that is the `_key` of this table, provided that the statement reads the table only once.
+  func term(withKeyOf table: String) -> Int? {
+    let uses = view.text.outline.scopes[0].tables.filter {
+      SQLText.restoringNames(in: view.tokens[$0.token].text) == table
+    }
+    guard uses.count == 1 else { return nil }
+    let identity = Array("\0\(uses[0].qualifier)\0_key".utf8)
+    return terms.firstIndex { $0.count == 1 && $0.first?.identity == identity }
+  }
+
+  /// Returns where the keys of the groups have the record keys of this table, if they do.
+  func rowKeyLayout(of table: String) -> RowKeyLayout? {
+    term(withKeyOf: table).map { terms.count == 1 ? .soleTerm : RowKeyLayout(positions: [$0]) }
   }
 
   /// The kinds of the columns of `groupTable`, given those of the input statement.

@@ -1,6 +1,7 @@
 // Maintains a view by adding each record to the accumulators of its groups.
 import CSQLite
 import NIOCore
+import SQLErasure
 import Wire
 
 /// A step works on copies of the groups in memory and saves them at its end, so each group changes at most once.
@@ -96,6 +97,15 @@ final class AggregateView: ContinuousOperator {
   }
 
   var keyResults: [Int?] { plan.keyResults }
+
+  func trace(ofInput input: Int) -> InputTrace {
+    plan.rowKeyLayout(of: source.table).map { InputTrace(rowKey: $0) } ?? .ungrouped
+  }
+
+  func retractor(of target: ErasureTarget) -> Retractor {
+    let layout = target.input == nil ? RowKeyLayout.recordKey : plan.rowKeyLayout(of: source.table)
+    return layout.map { store.retractor($0, target) } ?? Retractor()
+  }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
     defer { discardGroups() }

@@ -1,5 +1,6 @@
 // Maintains a view of the newest record of each key: `SELECT * FROM users GROUP BY _key`.
 import NIOCore
+import SQLErasure
 import Wire
 
 /// SQL lets the ungrouped columns come from any record of the group, and this view chooses the newest one that passes
@@ -31,6 +32,10 @@ final class CurrentValueView: ContinuousOperator {
     feed = SourceFeed(for: statement)
     store = try GroupStore(for: statement, outline, in: state)
   }
+
+  func trace(ofInput input: Int) -> InputTrace { InputTrace(rowKey: .recordKey) }
+
+  func retractor(of target: ErasureTarget) -> Retractor { store.retractor(.recordKey, target) }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
     // The new row of each key. It is empty if the key has none.

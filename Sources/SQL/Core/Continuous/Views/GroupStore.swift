@@ -75,6 +75,9 @@ final class GroupStore {
     top = try TopList(for: statement, outline, in: state, keepsDisplaced: true)
   }
 
+  /// The keyspaces that together have each published group once.
+  var groupKeyspaces: [KeyRange] { [scope[rowSpace], scope[.hiddenGroups]] }
+
   /// Returns the row in a stored value. It is empty if the group is hidden.
   static func row(in value: RawBytes) -> RawBytes {
     var decoder = StateDecoder(value)
@@ -237,6 +240,10 @@ final class GroupStore {
     if keepTimes == .separate {
       try queueOlderGroups(nowMilliseconds: step.nowMilliseconds, output: output)
     }
+    try updateTopList(output: output)
+  }
+
+  func updateTopList(output: StepOutput) throws(SQLError) {
     try top?.update(output: output, row: row(of:))
   }
 

@@ -1,0 +1,207 @@
+// The erasures in the state of a query, view or table, as stored in its catalog entry.
+import NIOCore
+import Wire
+
+/// See docs/decisions/053-state-erasure.md.
+///
+/// Invariant: the IDs in `recent` followed by those in `pending` increase. Only pending erasures have keys.
+package struct StateErasures: Sendable, Equatable {
+  /// Where the step of an erasure was committed.
+  package struct Retraction: Sendable, Equatable {
+    /// The journal offset before the step.
+    package var journalOffset: Offset
+    /// The changes in a view's stream that removed the keys.
+    package var changes: Range<Offset>
+
+    package init(journalOffset: Offset, changes: Range<Offset>) {
+      (self.journalOffset, self.changes) = (journalOffset, changes)
+    }
+  }
+
+  package struct Entry: Sendable, Equatable {
+    package var summary: ErasureSummary
+    package var keys: [ErasedKey] = []
+    /// The incarnation of the input stream whose records have the keys. Nil if they are the keys of a view's rows.
+    package var input: UInt64?
+    /// For each shard of the input, the offset from which records of the keys are kept.
+    package var ends: [Offset] = []
+    package var origins: [ErasureOrigin] = []
+    package var retraction: Retraction?
+    /// Set once no read returns the data: the latest erasure of a view's own stream at that time, or 0.
+    package var streamErasure: UInt64?
+
+    package var id: UInt64 { summary.id }
+    package var isApplied: Bool { streamErasure != nil }
+  }
+
+  private static let pendingMax = 1000
+  /// With the erasures of a view's or table's stream, the entry stays below the default message size limit of NATS.
+  private static let storedBytesMax = 256 << 10
+  private static let recentMax = 32
+  private static let digestBytes = 32
+
+  package private(set) var pending: [Entry] = []
+  /// The latest completed erasures.
+  package private(set) var recent: [Entry] = []
+  /// The ID up to which the journal has restated the state without the erased keys. The state file is named after it.
+  package var sweptThrough: UInt64 = 0
+  /// A sentence that says why the owner cannot continue.
+  package var obstacle: String?
+
+  package init() {}
+
+  /// Whether the erasure is complete, and too old for `recent`.
+  package func hasForgotten(_ id: UInt64) -> Bool {
+    recent.count == Self.recentMax && id < recent[0].id
+  }
+
+  /// Returns the pending erasure that already does what this request asks for.
+  package func repeated(by keys: [[UInt8]], input: UInt64?, ends: [Offset]) -> Entry? {
+    pending.last {
+      $0.input == input && $0.ends == ends && (input != nil || !$0.isApplied)
+        && $0.keys.count == keys.count && $0.keys == Self.hashed(keys, for: $0.id)
+    }
+  }
+
+  /// Adds an erasure unless it repeats a pending one, and returns the ID.
+  /// - Throws: `.limit` if too many are pending. The caller must then discard this value.
+  package mutating func add(
+    _ keys: [[UInt8]], input: UInt64?, ends: [Offset], origin: ErasureOrigin?, now: Timestamp
+  ) throws(CatalogError) -> UInt64 {
+    var id = repeated(by: keys, input: input, ends: ends)?.id ?? 0
+    if id == 0 {
+      // An ID from the clock is not reused after a backup is restored.
+      id = max(((pending.last ?? recent.last)?.id ?? 0) + 1, UInt64(clamping: now.milliseconds))
+      pending.append(
+        Entry(
+          summary: ErasureSummary(id: id, requestedAt: now, keyCount: keys.count),
+          keys: Self.hashed(keys, for: id), input: input, ends: ends))
+    }
+    update(id) { if let origin, !$0.origins.contains(origin) { $0.origins.append(origin) } }
+    // The progress that is stored later needs up to 100 bytes for each erasure.
+    guard pending.count <= Self.pendingMax,
+      value.text().utf8.count + 100 * pending.count <= Self.storedBytesMax
+    else {
+      throw .limit(
+        "Too many erasures are unfinished in the state of this table, view or query. The limit is "
+          + "\(Self.storedBytesMax >> 10) KiB, which is about 4,000 keys or 700 requests. Retry "
+          + "when some are done. Several keys in one request need less space.")
+    }
+    return id
+  }
+
+  package mutating func update(_ id: UInt64, by change: (inout Entry) -> Void) {
+    if let index = pending.firstIndex(where: { $0.id == id }) { change(&pending[index]) }
+  }
+
+  /// Completes the erasures up to `id`, and drops their hashes.
+  package mutating func complete(through id: UInt64, now: Timestamp) {
+    while var entry = pending.first, entry.id <= id {
+      (entry.keys, entry.ends, entry.summary.completedAt) = ([], [], now)
+      entry.origins = entry.origins.suffix(4)
+      recent = (recent + [entry]).suffix(Self.recentMax)
+      pending.removeFirst()
+    }
+  }
+
+  private static func salt(of id: UInt64) -> [UInt8] { Array(String(id).utf8) }
+
+  private static func hashed(_ keys: [[UInt8]], for id: UInt64) -> [ErasedKey] {
+    let salt = Self.salt(of: id)
+    return keys.map { ErasedKey($0, salt: salt) }
+  }
+}
+
+// MARK: - Stored form
+
+extension JSONValue {
+  fileprivate init(unsigned number: UInt64) { self = .integer(Int64(number)) }
+
+  fileprivate var unsigned: UInt64? { asInteger.flatMap { UInt64(exactly: $0) } }
+
+  fileprivate var offsets: [Offset]? {
+    let offsets = asArray?.compactMap { $0.unsigned.map { Offset($0) } }
+    return offsets?.count == asArray?.count ? offsets : nil
+  }
+}
+
+extension StateErasures.Retraction {
+  package var value: JSONValue {
+    let offsets = [journalOffset, changes.lowerBound, changes.upperBound]
+    return .array(offsets.map { JSONValue(unsigned: $0.rawValue) })
+  }
+
+  package init?(_ value: JSONValue) {
+    guard let offsets = value.offsets, offsets.count == 3, offsets[1] <= offsets[2] else {
+      return nil
+    }
+    self.init(journalOffset: offsets[0], changes: offsets[1]..<offsets[2])
+  }
+}
+
+extension StateErasures {
+  var value: JSONValue {
+    var members: JSONObject = [
+      "pending": .array(pending.map(Self.encode)), "recent": .array(recent.map(Self.encode)),
+      "swept": JSONValue(unsigned: sweptThrough),
+    ]
+    if let obstacle { members["obstacle"] = .string(obstacle) }
+    return .object(members)
+  }
+
+  init?(_ value: JSONValue) {
+    guard let pending = value["pending"]?.asArray, let recent = value["recent"]?.asArray,
+      let swept = value["swept"]?.unsigned
+    else { return nil }
+    self.pending = pending.compactMap(Self.decode)
+    self.recent = recent.compactMap(Self.decode)
+    (sweptThrough, obstacle) = (swept, value["obstacle"]?.asString)
+    guard self.pending.count == pending.count, self.recent.count == recent.count else { return nil }
+  }
+
+  private static func encode(_ entry: Entry) -> JSONValue {
+    var keys = ByteBuffer()
+    for key in entry.keys {
+      keys.writeInteger(key.hash, endianness: .little)
+      keys.writeBytes(key.digest)
+    }
+    var members: JSONObject = [
+      "id": JSONValue(unsigned: entry.id), "count": .int(entry.summary.keyCount),
+      "requested_at": .integer(entry.summary.requestedAt.milliseconds),
+      "keys": .string(keys.withUnsafeReadableBytes { Base64.encode($0) }),
+      "ends": .array(entry.ends.map { JSONValue(unsigned: $0.rawValue) }),
+      "origins": .array(entry.origins.map(\.value)),
+    ]
+    if let input = entry.input { members["input"] = JSONValue(unsigned: input) }
+    if let retraction = entry.retraction { members["retraction"] = retraction.value }
+    if let id = entry.streamErasure { members["stream_erasure"] = JSONValue(unsigned: id) }
+    if let time = entry.summary.completedAt {
+      members["completed_at"] = .integer(time.milliseconds)
+    }
+    return .object(members)
+  }
+
+  private static func decode(_ value: JSONValue) -> Entry? {
+    guard let id = value["id"]?.unsigned, let count = value["count"]?.asInteger,
+      let time = value["requested_at"]?.asInteger, let ends = value["ends"]?.offsets,
+      let text = value["keys"]?.asString, let bytes = Base64.decode(text)
+    else { return nil }
+    var entry = Entry(
+      summary: ErasureSummary(
+        id: id, requestedAt: Timestamp(milliseconds: time), keyCount: Int(count),
+        completedAt: value["completed_at"]?.asInteger.map { Timestamp(milliseconds: $0) }))
+    var rest = ByteBuffer(bytes: bytes)
+    let salt = Self.salt(of: id)
+    while rest.readableBytes > 0 {
+      guard let hash = rest.readInteger(endianness: .little, as: UInt64.self),
+        let digest = rest.readBytes(length: digestBytes)
+      else { return nil }
+      entry.keys.append(ErasedKey(hash: hash, salt: salt, digest: digest))
+    }
+    (entry.input, entry.ends) = (value["input"]?.unsigned, ends)
+    entry.origins = value["origins"]?.asArray?.compactMap { ErasureOrigin($0) } ?? []
+    entry.retraction = value["retraction"].flatMap { Retraction($0) }
+    entry.streamErasure = value["stream_erasure"]?.unsigned
+    return entry
+  }
+}

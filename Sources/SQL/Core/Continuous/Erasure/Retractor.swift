@@ -1,0 +1,89 @@
+// Describes where an operator keeps the data of erased keys, and how it removes that data.
+import NIOCore
+import SQLErasure
+import Wire
+
+/// The keys to erase from one input of a statement, or from its rows.
+package struct ErasureTarget {
+  let keys: ErasedKeySet
+  /// Nil if the keys are those of the view's rows.
+  var input: Int?
+  let ends: [Offset]
+}
+
+/// A search of one keyspace. The keys that it passes on lack the prefix of that keyspace.
+struct StateSearch {
+  enum Removal {
+    /// The match is a record key, for which the input gets a `null` record. If `isChecked`, the entry must then be gone.
+    case deleteRecord(isChecked: Bool)
+    case call((_ match: ByteBuffer, StepOutput) throws(SQLError) -> Void)
+  }
+
+  let keyspace: KeyRange
+  var removal: Removal
+  /// Returns the match if the entry belongs to an erased key.
+  var match: (_ key: RawBytes, _ value: RawBytes) -> ByteBuffer?
+
+  /// Creates a search whose matches are the keys of the entries for which `isErased` is true.
+  init(
+    _ keyspace: KeyRange, _ removal: Removal,
+    where isErased: @escaping (_ key: RawBytes, _ value: RawBytes) -> Bool
+  ) {
+    (self.keyspace, self.removal) = (keyspace, removal)
+    match = { isErased($0, $1) ? ByteBuffer(bytes: $0) : nil }
+  }
+
+  /// Creates the search of a keyspace that has the latest record or row of each record key.
+  init(latestRecordsIn keyspace: KeyRange, _ target: ErasureTarget) {
+    self.init(keyspace, .deleteRecord(isChecked: true)) { key, _ in target.keys.contains(key) }
+  }
+}
+
+/// The empty value changes nothing.
+package struct Retractor {
+  var searches: [StateSearch] = []
+  /// Whether the removal also takes away the later records of the keys, which must then be taken in again.
+  var needsLaterRecords = false
+  /// Runs after the last removal by a call.
+  var finish: (StepOutput) throws(SQLError) -> Void = { _ in }
+}
+
+extension InputTrace {
+  static let ungrouped = InputTrace(
+    gap: "The statement does not group by the _key of this input, so its state cannot be traced "
+      + "to a key.")
+  static let earlierRows = InputTrace(
+    gap: "The rows are corrected, but they have other keys than the records. Their earlier "
+      + "versions in the view's stream can still contain values of the key.")
+}
+
+extension GroupStore {
+  /// Returns the retractor of the groups whose keys match.
+  func retractor(_ layout: RowKeyLayout, _ target: ErasureTarget) -> Retractor {
+    let removal = StateSearch.Removal.call { [self] group, output throws(SQLError) in
+      try setRow(ByteBuffer(), of: group, output: output)
+    }
+    let searches = groupKeyspaces.map {
+      StateSearch($0, removal) { key, _ in layout.matches(key, target.keys) }
+    }
+    return Retractor(searches: searches, needsLaterRecords: true, finish: updateTopList)
+  }
+}
+
+extension RecordStore {
+  /// Returns a search for the records that are stored under their times and positions.
+  func search(_ target: ErasureTarget, removed: @escaping () throws(SQLError) -> Void)
+    -> StateSearch
+  {
+    let removal = StateSearch.Removal.call { [self] key, _ throws(SQLError) in
+      defer { withExtendedLifetime(key) {} }
+      try delete(key.rawBytes)
+      try removed()
+    }
+    return StateSearch(keyspace, removal) { _, value in
+      let row = StateRecord.read(value)
+      return row.key.map(target.keys.contains) == true
+        && row.streamOffset < target.ends.dropFirst(Int(row.shard)).first ?? .zero
+    }
+  }
+}
