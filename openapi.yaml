@@ -2002,6 +2002,91 @@ paths:
         "415": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/views/{view}:erase:
+    parameters:
+      - $ref: "#/components/parameters/view"
+    post:
+      operationId: eraseRow
+      security: [{ token: [streams:erase] }]
+      tags: [views]
+      summary: Erase a row
+      description: |
+        Permanently erases the row with this key, its totals, and its earlier versions in the stream of the view. Readers
+        of that stream receive the delete. All other rows stay, and the inputs are not changed. The bytes are removed in
+        the background; get the erasure to see when that is done. After a 503, repeat the request.
+
+        A record that the view processes later starts the row again, and so does a reset. A view over tables or with
+        `refresh` would compute the row again from the records that it stores, so it returns 409 `row_recomputed` while
+        the row exists.
+      parameters:
+        - $ref: "#/components/parameters/dryRun"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              description: Send exactly one of the fields.
+              type: object
+              additionalProperties: false
+              minProperties: 1
+              maxProperties: 1
+              properties:
+                key: { description: "The key of the row, as for getting that row.", type: string, minLength: 1 }
+                keys: { description: The keys of several rows., type: array, minItems: 1, maxItems: 1000, items: { type: string, minLength: 1 } }
+                key_base64:
+                  description: A key that is empty or not valid UTF-8.
+                  type: string
+                  pattern: "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$"
+            example: { key: ann@example.com }
+      responses:
+        "200":
+          description: The rows are erased, unless this was a dry run.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [dry_run, rows, copies]
+                properties:
+                  dry_run: { type: boolean }
+                  rows: { description: "The number of keys that had a row.", $ref: "#/components/schemas/UInt64" }
+                  erasure: { description: "Absent in a dry run.", $ref: "#/components/schemas/Erasure" }
+                  copies:
+                    description: The places downstream of the view that may still hold the data.
+                    type: array
+                    items: { $ref: "#/components/schemas/PossibleCopy" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "403": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/views/{view}/erasures/{erasure}:
+    parameters:
+      - $ref: "#/components/parameters/view"
+      - name: erasure
+        in: path
+        required: true
+        description: The ID of the erasure.
+        schema: { $ref: "#/components/schemas/UInt64" }
+    get:
+      operationId: getViewErasure
+      security: [{ token: [streams:manage] }, { token: [streams:erase] }]
+      tags: [views]
+      summary: Get an erasure of rows
+      description: |
+        The erasure is `done` once its bytes have left the state, the journal and the stream of the view. Any ID before
+        the last 32 completed ones is reported as `done`, without times and `key_count`.
+      responses:
+        "200":
+          description: The erasure.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Erasure" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/views/{view}/rows:
     parameters:
       - $ref: "#/components/parameters/view"
@@ -8136,6 +8221,7 @@ components:
         - view_not_found
         - row_not_found
         - view_stopped
+        - row_recomputed
         - token_not_found
         - last_admin
         - trimmed
@@ -8247,6 +8333,7 @@ x-problem-codes:
   view_not_found: { status: 404, title: "View not found", retryable: false }
   row_not_found: { status: 404, title: "Row not found", retryable: false }
   view_stopped: { status: 409, title: "View is paused or has failed", retryable: false }
+  row_recomputed: { status: 409, title: "Row is computed from stored inputs", retryable: false }
   token_not_found: { status: 404, title: "Token not found", retryable: false }
   last_admin: { status: 409, title: "Cannot remove the last admin token", retryable: false }
   trimmed: { status: 410, title: "Requested records were trimmed", retryable: false }

@@ -177,6 +177,7 @@ class Client:
         self.settling: deque[tuple[str, str]] = deque(maxlen=50)  # subscriptions and ack_ids
         self.attempt: dict[str, str] = {}
         self.erasure: dict[str, str] = {}
+        self.row_erasure: dict[str, str] = {}
         self.last: deque[str] = deque(maxlen=4)
         self.sequence = itertools.count()
         self.count = 0
@@ -259,6 +260,8 @@ class Client:
             pass
         elif operation == "eraseKey" and "erasure" in answer.json:
             self.erasure = ask.names | {"erasure": answer.json["erasure"]["id"]}
+        elif operation == "eraseRow" and "erasure" in answer.json:
+            self.row_erasure = {"erasure": answer.json["erasure"]["id"]}
         elif operation == "pull":
             self.settling += [(ask.names["subscription"], one["ack_id"]) for one in answer.json["messages"]]
         elif operation in ("listAttempts", "testWebhook", "resendAttempt"):
@@ -464,6 +467,8 @@ WAYS: dict[str, tuple[int, Way]] = {
     **{f"{verb}{kind}": (1, PLAIN) for verb in ("get", "delete", "pause", "resume", "reset")
        for kind in ("Query", "View")},
     "listQueries": (1, LIST), "listViews": (1, LIST), "listRows": (2, rows), "getRow": (2, rows),
+    "eraseRow": (1, lambda client: Ask({"key": client.any("0", "none")}, query=client.any("", "?dry_run=true"))),
+    "getViewErasure": (1, lambda client: Ask(names=client.row_erasure)),
     "listConnectorTypes": (1, LIST), "getConnectorType": (1, PLAIN), "checkConfiguration": (1, TRY),
     "discoverStreams": (1, TRY), "listConnectors": (1, LIST), "ensureConnector": (2, ensure_connector),
     "getConnector": (2, PLAIN), "changeConnector": (1, lambda client: Ask({"config": {"count": client.any(10, 200)}})),

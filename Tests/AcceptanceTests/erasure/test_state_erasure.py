@@ -1,0 +1,278 @@
+"""Erased keys leave the state of tables, views and queries, and all other rows stay."""
+
+import collections
+import concurrent.futures
+import json
+import random
+import re
+import threading
+
+import pytest
+
+from support.cli import Cli
+from support.erased_stream import AT_ONCE, file_contents
+from support.monitoring import conforming
+from support.polling import until
+from support.query_api import append, change, create, rows, wait_for, wait_for_records
+from support.server import LONG, drawn_seed
+from support.tokens import Tokens, bearer
+
+CITIES = ["Oslo", "Rome", "Lima"]
+DAY = {"time": "at", "idle": None}
+
+
+def grouped(records, key):
+    groups = collections.defaultdict(list)
+    for record in records:
+        groups[key(record)].append(record)
+    return groups
+
+
+def totals(events, least=1, key=lambda event: event["who"]):
+    return [
+        {"who": group[0]["who"], "n": len(group), "tag": max(event["tag"] for event in group)}
+        for group in grouped(events, key).values() if len(group) >= least]
+
+
+def city_counts(records):
+    return [{"city": city, "n": len(group)} for city, group in grouped(records, lambda one: one["city"]).items()]
+
+
+TOTALS = "SELECT _key AS who, count(DISTINCT tag) AS n, max(tag) AS tag FROM events"
+CITY_COUNTS = "SELECT city, count(*) AS n FROM {} GROUP BY city"
+# Each view has its statement, its settings, and a function from the model to its rows.
+EVENT_VIEWS = {
+    "totals": (f"{TOTALS} GROUP BY _key", {"keep": "30d"}, lambda model: totals(model.events)),
+    "pairs": (f"{TOTALS} GROUP BY city, _key HAVING count(*) > 1", {}, lambda model: totals(
+        model.events, 2, lambda event: (event["city"], event["who"]))),
+    "top": (f"{TOTALS} GROUP BY _key ORDER BY tag DESC LIMIT 3", {}, lambda model: sorted(
+        totals(model.events), key=lambda row: row["tag"])[-3:]),
+    "current": ("SELECT * FROM events GROUP BY _key", {}, lambda model: list(
+        {event["who"]: event for event in model.events}.values())),
+    "refreshed": (CITY_COUNTS.format("events WHERE tag > ''"), {"refresh": "1h"}, lambda model: city_counts(
+        model.events)),
+}
+VIEWS = {
+    **EVENT_VIEWS,
+    "untraced": (CITY_COUNTS.format("events"), {}, lambda model: city_counts(model.history)),
+    "joined": ("SELECT o.user, u.tag FROM orders o LEFT JOIN users u ON u._key = o.user", {}, lambda model: [
+        {"user": user, "tag": model.users.get(user, {}).get("tag")} for user in model.orders.values()]),
+    "residents": (CITY_COUNTS.format("users"), {}, lambda model: city_counts(model.users.values())),
+    "staged": (CITY_COUNTS.format("users WHERE tag > '' AND at >= (SELECT avg(at) FROM users)"), {}, lambda model: (
+        city_counts(user for user in model.users.values()
+                    if user["at"] * len(model.users) >= sum(other["at"] for other in model.users.values())))),
+}
+# The windows stay open until their input is closed.
+QUERIES = {
+    "panes": (f"{TOTALS} GROUP BY _key", {"window": {"size": "1d"}, "key": "who", **DAY}),
+    "stored": (f"{TOTALS} GROUP BY _key HAVING median(at) >= 0", {"window": {"size": "1d"}, **DAY}),
+    "sessions": (f"{TOTALS} GROUP BY _key", {"window": {"gap": "1d", "by": "_key"}, **DAY}),
+}
+
+
+def ordered(values):
+    return sorted(values, key=lambda value: json.dumps(value, sort_keys=True))
+
+
+def traces(server, markers):
+    """Returns the markers that each file still has."""
+    found = {
+        name: markers & {match.decode() for match in re.findall(rb"(?:tag|once)-\d+\.", data)}
+        for name, data in file_contents(server.directory / "data")}
+    return {name: left for name, left in found.items() if left}
+
+
+def erase(server, path, body, query=""):
+    response = until(
+        lambda: server.request("POST", f"{path}:erase{query}", body), accept=lambda answer: answer.status != 503)
+    assert response.status == 200, response
+    return response.json
+
+
+def wait_done(server, path, result):
+    wait_for(server, f"{path}/erasures/{result['erasure']['id']}", lambda status: status["state"] == "done")
+
+
+class Pipeline:
+    def __init__(self, server, views):
+        self.server, self.views = server, views
+        self.events, self.history, self.users, self.orders = [], [], {}, {}
+        self.tags, self.erased, self.count = collections.defaultdict(set), set(), 0
+        server.create("events", {"shards": 2})
+        server.create("users", {"table": True, "shards": 2})
+        server.create("orders", {"table": True})
+        for name, (sql, settings, _) in views.items():
+            create(server, "views", name, sql, **settings)
+        for name, (sql, settings) in QUERIES.items():
+            create(server, "queries", name, sql, into=f"{name}.out", **settings)
+
+    def record(self, stream, who, city):
+        self.count += 1
+        tag = f"tag-{self.count:06}."
+        self.tags[stream, who].add(tag)
+        return {"who": who, "tag": tag, "city": city, "at": self.count}
+
+    def add_events(self, people):
+        events = [self.record("events", who, city) for who, city in people]
+        append(self.server, "events", events, key="who")
+        self.events += events
+        self.history += events
+
+    def check(self):
+        for name, (_, _, expected) in self.views.items():
+            found = rows(self.server, name)
+            assert ordered(found.values()) == ordered(expected(self)), name
+            mirror = {record["key"]: record["value"] for record in self.server.read_all(name)}
+            assert {key: value for key, value in mirror.items() if value is not None} == found, name
+        assert rows(self.server, "users") == self.users
+        for name in QUERIES:
+            wait_for(self.server, f"/v1/queries/{name}", lambda status: status["lag"] == "0")
+
+    def check_windows(self):
+        assert self.server.request("POST", "/v1/streams/events:close").status == 200
+        expected = totals(self.events)
+        for name in QUERIES:
+            found = wait_for_records(self.server, f"{name}.out", len(expected))
+            assert ordered(record["value"] for record in found) == ordered(expected), name
+
+
+def test_random_erasures_leave_the_rows_of_a_model_and_no_bytes(fresh):
+    draw = random.Random(drawn_seed())
+    server = fresh(*AT_ONCE).start()
+    model = Pipeline(server, VIEWS)
+    people = ["ann", "7", 'a"b', '"q"', "[1]", "null", "é,]"]
+    for turn in range(12 if LONG else 3):
+        once = f"once-{turn}."
+        model.add_events((who, draw.choice(CITIES)) for who in draw.choices(people, k=30) + [once] * 4)
+        users = {who: model.record("users", who, draw.choice(CITIES)) for who in draw.sample(people, 5)}
+        orders = {f"o{draw.randrange(20)}": draw.choice(people) for _ in range(8)}
+        change(server, "users", users.items())
+        change(server, "orders", [(key, {"user": user}) for key, user in orders.items()])
+        model.users |= users
+        model.orders |= orders
+        model.check()
+        if draw.random() < 0.5:
+            for stream in ("events", "users"):
+                assert server.request("POST", f"/v1/streams/{stream}:trim", {"before": "tail"}).status == 200
+        paused = [f"views/{name}" for name in draw.sample(list(VIEWS), 3)] + [f"queries/{draw.choice(list(QUERIES))}"]
+        for path in paused:
+            assert server.request("POST", f"/v1/{path}:pause").status == 200
+        results = {}
+        for stream, keys in [("events", [once, draw.choice(people)]), ("users", draw.sample(people, 2))]:
+            results[stream] = erase(server, f"/v1/streams/{stream}", {"keys": keys, "cascade": True})
+            model.erased.update({once}, *(model.tags.pop((stream, key), ()) for key in keys))
+            if stream == "users":
+                model.users = {key: user for key, user in model.users.items() if key not in keys}
+            else:
+                model.events = [event for event in model.events if event["who"] not in keys]
+                model.add_events([(keys[1], "Oslo")])
+        if draw.random() < 0.6:
+            draw.choice([server.kill, server.stop])()
+            server.start()
+        for stream, result in results.items():
+            wait_done(server, f"/v1/streams/{stream}", result)
+        assert traces(server, model.erased) == {}
+        for path in paused:
+            assert server.request("POST", f"/v1/{path}:resume").status == 200
+        model.check()
+    model.check_windows()
+
+
+def test_records_that_are_appended_during_an_erasure_are_kept(fresh):
+    server = fresh(*AT_ONCE).start()
+    model = Pipeline(server, EVENT_VIEWS)
+    model.add_events([("ann", "Oslo"), ("bob", "Rome")])
+    is_done = threading.Event()
+
+    def write():
+        while not is_done.is_set() and model.count < 2000:
+            model.add_events([("ann", "Oslo")])
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(write)
+        try:
+            erase(server, "/v1/streams/events", {"key": "ann", "cascade": True})
+        finally:
+            is_done.set()
+        writer.result()
+    model.events = [record["value"] for record in server.read_all("events")]
+    model.check()
+    model.check_windows()
+
+
+@pytest.mark.parametrize("sql, key, left", [
+    ("SELECT count(DISTINCT tag) AS n FROM events GROUP BY mail", "once-1.", [{"n": 1}]),
+    ("SELECT count(*) AS n, max(tag) AS tag FROM events", "[]", [{"n": 0, "tag": None}]),
+    ("SELECT mail, tag FROM events ORDER BY tag LIMIT 2", "[0,0]", [{"mail": "bob", "tag": "tag-2."}]),
+    ("SELECT count(*) AS n FROM (SELECT mail FROM events UNION ALL SELECT mail FROM events) GROUP BY mail", "once-1.",
+     [{"n": 2}]),
+], ids=["grouped", "total", "top-records", "staged"])
+def test_a_row_is_erased_by_its_own_key_with_its_history(fresh, sql, key, left):
+    server = fresh(*AT_ONCE).start()
+    server.create("events")
+    create(server, "views", "v", sql)
+    append(server, "events", [{"mail": "once-1.", "tag": "tag-1."}, {"mail": "bob", "tag": "tag-2."}], key="mail")
+    before = rows(server, "v")
+    preview = conforming(erase(server, "/v1/views/v", {"key": key}, "?dry_run=true"), "/v1/views/{view}:erase", "post")
+    assert (preview["rows"], "erasure" in preview, rows(server, "v")) == ("1", False, before)
+    source = erase(server, "/v1/streams/events", {"key": "once-1."})
+    result = conforming(erase(server, "/v1/views/v", {"key": key}), "/v1/views/{view}:erase", "post")
+    assert list(rows(server, "v").values()) == left
+    server.kill()
+    server.start()
+    wait_done(server, "/v1/views/v", result)
+    wait_done(server, "/v1/streams/events", source)
+    assert traces(server, {"once-1.", "tag-1."}) == {}
+    assert list(rows(server, "v").values()) == left
+    assert [record["value"] for record in server.read_all("v")] == left
+
+
+def test_a_failed_view_erases_a_row_and_a_later_record_starts_it_again(fresh):
+    server = fresh().start()
+    server.create("events")
+    create(server, "views", "v", "SELECT count(*) AS n FROM events GROUP BY mail", dead_letter={"stream": "dead"})
+    append(server, "events", [{"mail": "7"}, {"mail": "7"}, {"mail": "bob"}])
+    assert rows(server, "v") == {'"7"': {"n": 2}, "bob": {"n": 1}}
+    assert server.request("DELETE", "/v1/streams/dead?force=true").status == 204
+    wait_for(server, "/v1/views/v", lambda status: status["state"] == "failed")
+    erasure = erase(server, "/v1/views/v", {"key": "7"})["erasure"]
+    status = conforming(server.get(f"/v1/views/v/erasures/{erasure['id']}").json, "/v1/views/{view}/erasures/{erasure}")
+    assert status["state"] == "removing" and "--erase-interval" in status["waiting_for"][0]
+    assert server.get("/v1/views/v/erasures/1").json["code"] == "erasure_not_found"
+    assert [item["key"] for item in server.get("/v1/views/v/rows").json["items"]] == ["bob"]
+    server.create("dead")
+    append(server, "events", [{"mail": "7"}])
+    assert server.request("POST", "/v1/views/v:resume").status == 200
+    assert rows(server, "v")['"7"'] == {"n": 1}
+    server.kill()
+    server.start()
+    assert rows(server, "v") == {'"7"': {"n": 1}, "bob": {"n": 1}}
+
+
+def test_a_row_that_would_be_computed_again_names_the_input_to_erase(server, name):
+    server.create(name, {"table": True})
+    create(server, "views", f"{name}.v", f'SELECT count(*) AS n FROM "{name}" GROUP BY mail')
+    change(server, name, [("u1", {"mail": "ann@example.com"})])
+    problem = server.request("POST", f"/v1/views/{name}.v:erase", {"key": "ann@example.com"}).json
+    assert (problem["status"], problem["code"], problem["streams"]) == (409, "row_recomputed", [name])
+    assert "ann@" not in json.dumps(problem)
+    assert server.request("POST", f"/v1/views/{name}:erase", {"key": "u1"}).json["code"] == "view_not_found"
+    change(server, name, [("u1", None)])
+    assert erase(server, f"/v1/views/{name}.v", {"key": "ann@example.com"})["rows"] == "0"
+    assert server.read_all(f"{name}.v") == []
+
+
+def test_the_command_erases_a_row_and_waits_and_the_route_needs_its_scope(fresh, tmp_path):
+    server = fresh(*AT_ONCE).start()
+    server.create("events")
+    create(server, "views", "v", "SELECT count(*) AS n FROM events GROUP BY mail")
+    append(server, "events", [{"mail": "ann"}, {"mail": "bob"}])
+    cli = Cli(tmp_path, server)
+    assert "Would erase 1 row " in cli.run("views", "erase", "v", "--key", "ann", "--dry-run").output
+    result = json.loads(cli.run("views", "erase", "v", "--key", "ann", "--wait", "--json").output)
+    assert (result["erasure"]["state"], list(rows(server, "v"))) == ("done", ["bob"])
+    tokens = Tokens(server.port, tmp_path / "foreign")
+    manager = tokens.make("manager", ["queries:manage:*", "streams:read:*"])
+    assert tokens.ask("POST", "/v1/views/v:erase", {"key": "bob"}, manager)[2]["scopes"] == ["streams:erase:v"]
+    eraser = tokens.make("eraser", ["streams:erase:v"])
+    assert server.request("POST", "/v1/views/v:erase", {"key": "bob"}, bearer(eraser)).json["rows"] == "1"
