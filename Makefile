@@ -103,11 +103,11 @@ test-often: deps-python ## Find flaky tests by repeating them under CPU load (TI
 test-long: deps-python ## Run the long suite, which takes hours, or some of its parts (PART="faults sql")
 	@scripts/tests.py --long $(PART)
 
-sim: deps ## Run the deterministic simulator (SEED=42, SEEDS=1, CLUSTER=1, POOLS=1, TIERED=1, OWNERS=1, TURNS=, BUG=, VERBOSE=1)
+sim: deps ## Run the deterministic simulator (SEED=42, SEEDS=1, CLUSTER=1, POOLS=1, TIERED=1, OWNERS=1, ERASURE=1, TURNS=, BUG=, VERBOSE=1)
 	$(RELEASE) --product millrace-sim
 	.build/release/millrace-sim --seed $(SEED) --seeds $(SEEDS) $(if $(TURNS),--turns $(TURNS)) \
 	  $(if $(BUG),--bug $(BUG)) $(if $(DAMAGE),--damage $(DAMAGE)) $(if $(VERBOSE),--verbose) $(if $(CLUSTER),--cluster) $(if $(POOLS),--pools) \
-	  $(if $(TIERED),--tiered) $(if $(OWNERS),--owners)
+	  $(if $(TIERED),--tiered) $(if $(OWNERS),--owners) $(if $(ERASURE),--erasure)
 
 simulators: deps
 	$(RELEASE) --product millrace-sim

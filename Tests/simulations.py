@@ -13,15 +13,17 @@ from pathlib import Path
 PROGRAMS = Path(__file__).parents[1] / ".build/release"
 STORE, CLUSTER = ["millrace-sim"], ["millrace-sim", "--cluster", "--turns", "8000"]
 OWNERS = ["millrace-sim", "--owners"]
+ERASURE = ["millrace-sim", "--erasure"]
 MEMBERS = ["millrace-member-sim"]
 SEEDS = [(STORE, 100), (STORE + ["--damage", "10"], 10), (CLUSTER, 100)]
 SEEDS += [(STORE + ["--tiered"], 50), (CLUSTER + ["--tiered"], 50), (OWNERS, 100)]
+SEEDS += [(ERASURE, 200), (ERASURE + ["--tiered"], 100)]
 SEEDS += [(MEMBERS, 100), (MEMBERS + ["--members", "400"], 1)]
 """What is played without a bug, and how many seeds of it."""
 SOUGHT = 200
 """Seeds within which each planted bug is found: most take one or two, some a crash between one commit and the next."""
 ALIKE = [(STORE, seed) for seed in (16, 39, 43, 49)] + [(CLUSTER, 3), (MEMBERS, 8)]
-ALIKE += [(STORE + ["--tiered"], 5), (CLUSTER + ["--tiered"], 5), (OWNERS, 5)]
+ALIKE += [(STORE + ["--tiered"], 5), (CLUSTER + ["--tiered"], 5), (OWNERS, 5), (ERASURE + ["--tiered"], 5)]
 # Some are found, some end in a precondition of the Engine: up to there all is the same, too.
 ALIKE += [(STORE + ["--bug", bug], 2) for bug in ("seekNotJournaled", "syncTriedAgain", "leasesNeverEnd")]
 TRAPS = (signal.SIGILL, signal.SIGTRAP, signal.SIGABRT)

@@ -61,6 +61,9 @@ public struct Counts: Sendable, CustomStringConvertible {
   public var committed = 0
   /// Input records of continuous queries whose results were checked.
   public var queried = 0
+  /// Batches of erasures, and calls of `removeTrimmed`, that were reported as done.
+  public var erasureBatches = 0
+  public var trimsRemoved = 0
   public var corruptOpened = 0
   public var corruptRejected = 0
   /// Cluster events: drains, pauses, partitions, lost responses, and notifications of shard moves.
@@ -96,6 +99,9 @@ public struct Counts: Sendable, CustomStringConvertible {
     }
     if runs > 0 { text += "; \(runs) runs of connectors, \(committed) records committed" }
     if queried > 0 { text += "; \(queried) records through queries" }
+    if erasureBatches + trimsRemoved > 0 {
+      text += "; \(erasureBatches) batches of erasures, \(trimsRemoved) removals of trimmed records"
+    }
     if corruptOpened + corruptRejected > 0 {
       text += "; corrupt stores: \(corruptOpened) opened, \(corruptRejected) rejected"
     }
@@ -118,6 +124,7 @@ public struct Counts: Sendable, CustomStringConvertible {
       \.liveSwitches, \.trims, \.finds, \.crashes, \.opensFailed, \.streamsDeleted,
       \.subscriptions, \.delivered, \.redelivered, \.settled, \.stale, \.cancelled, \.returned,
       \.closed, \.attempts, \.deadLetters, \.seeks, \.replays, \.statusChecks, \.runs, \.committed,
+      \.erasureBatches, \.trimsRemoved,
       \.corruptOpened, \.corruptRejected, \.drains, \.pauses, \.cuts, \.responsesLost,
       \.moves, \.queried, \.objectsStored, \.objectReads, \.objectsDeleted, \.uploads, \.evictions,
       \.merges,

@@ -102,7 +102,7 @@ final class ServerProcess {
       },
       liveShards: live)
     disk.note("opened: \(store.report)")
-    guard let bug else { return store }
+    guard let bug, !bug.needsErasure else { return store }
     let tier = Held(machine.tier)
     return BuggyLog(store, bug) { tier.value?.commits.entry(of: $0)?.end }
   }

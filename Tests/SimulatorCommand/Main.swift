@@ -13,6 +13,7 @@ struct Main {
   private var isCluster = false
   private var isPools = false
   private var isOwners = false
+  private var isErasure = false
   private var isTiered = false
   private var bug: String?
   private var isVerbose = false
@@ -42,6 +43,7 @@ struct Main {
       case "--cluster": isCluster = true
       case "--pools": isPools = true
       case "--owners": isOwners = true
+      case "--erasure": isErasure = true
       case "--tiered": isTiered = true
       case "--bug": bug = value(argument) { $0 }
       case "--verbose": isVerbose = true
@@ -67,8 +69,12 @@ struct Main {
   }
 
   private func play(_ seed: UInt64) -> Outcome {
-    let simulation = Simulation(
-      seed: seed, trace: Trace(echoes: isVerbose), bug: planted(), isTiered: isTiered)
+    let (trace, bug) = (Trace(echoes: isVerbose), planted() as PlantedBug?)
+    if isErasure || bug?.needsErasure == true {
+      return ErasureSimulation(seed: seed, trace: trace, bug: bug, isTiered: isTiered)
+        .run(steps: steps ?? ErasureSimulation.stepsDefault)
+    }
+    let simulation = Simulation(seed: seed, trace: trace, bug: bug, isTiered: isTiered)
     let steps = steps ?? Simulation.stepsDefault
     return trials > 0
       ? simulation.runWithCorruption(steps: steps, trials: trials) : simulation.run(steps: steps)
@@ -101,7 +107,7 @@ struct Main {
     print("millrace-sim: \(message)")
     print("usage: millrace-sim [--seed N] [--seeds COUNT] [--turns N] [--verbose]")
     print("                    [--damage TRIALS | --tiered] [--bug NAME]")
-    print("                    [--cluster | --pools | --owners]")
+    print("                    [--cluster | --pools | --owners | --erasure]")
     print("bugs: \(PlantedBug.allCases.map(\.rawValue).joined(separator: ", "))")
     print("of a cluster: \(ClusterBug.allCases.map(\.rawValue).joined(separator: ", "))")
     print("of pools: \(PoolBug.allCases.map(\.rawValue).joined(separator: ", "))")

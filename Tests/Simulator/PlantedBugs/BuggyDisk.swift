@@ -4,6 +4,11 @@ import NIOCore
 import Wire
 
 final class BuggyDisk: Disk {
+  private final class State {
+    /// The directories in which a segment was replaced, and to which no checkpoint has written since.
+    var rewritten: Set<String> = []
+  }
+  private let state = Held(State())
   private let base: any Disk
   private let bug: PlantedBug
   private let options: StoreOptions
@@ -15,15 +20,21 @@ final class BuggyDisk: Disk {
   }
 
   func open(_ path: String, create: Bool) throws(DiskError) -> any DiskFile {
-    BuggyFile(try base.open(path, create: create), path, bug, options)
+    if create, path.hasSuffix(".seg") { state.value.rewritten.remove(SimFileSystem.parent(path)) }
+    return BuggyFile(try base.open(path, create: create), path, bug, options)
   }
   func exists(_ path: String) throws(DiskError) -> Bool { try base.exists(path) }
   func list(_ directory: String) throws(DiskError) -> [String] { try base.list(directory) }
   func createDirectory(_ path: String) throws(DiskError) { try base.createDirectory(path) }
   func remove(_ path: String) throws(DiskError) { try base.remove(path) }
-  func rename(_ from: String, to: String) throws(DiskError) { try base.rename(from, to: to) }
+
+  func rename(_ from: String, to: String) throws(DiskError) {
+    try base.rename(from, to: to)
+    if from.hasSuffix(".tmp") { state.value.rewritten.insert(SimFileSystem.parent(to)) }
+  }
 
   func syncDirectory(_ path: String) throws(DiskError) {
+    if bug == .rewriteNameNotSynced, state.value.rewritten.contains(path) { return }
     if bug != .namesNotSynced { try base.syncDirectory(path) }
   }
 
@@ -54,13 +65,18 @@ private final class BuggySyncBarrier: SyncBarrier {
 }
 
 private final class BuggyFile: DiskFile {
-  private final class State { var isSyncOwed = false }
+  private final class State {
+    var isSyncOwed = false
+    /// Whether the last write began after the first group header, where only the eraser writes.
+    var isOverwritten = false
+  }
   private let base: any DiskFile
   private let bug: PlantedBug
   private let options: StoreOptions
   /// The lane number if this is a WAL file, otherwise nil.
   private let lane: Int?
   private let isSegment: Bool
+  private let isRewrite: Bool
   private let state = Held(State())
 
   init(_ base: any DiskFile, _ path: String, _ bug: PlantedBug, _ options: StoreOptions) {
@@ -70,12 +86,15 @@ private final class BuggyFile: DiskFile {
     let parts = path.split(separator: "/")
     lane = parts.count == 3 && parts[0] == "lanes" ? Int(parts[1]) : nil
     isSegment = parts[0] == "shards"
+    isRewrite = isSegment && path.hasSuffix(".tmp")
   }
 
   func sync() throws(DiskError) {
     switch bug {
     case .answerBeforeSync where lane != nil: state.value.isSyncOwed = true
     case .segmentsNotSynced where isSegment: break
+    case .rewriteNotSynced where isRewrite: break
+    case .overwriteNotSynced where state.value.isOverwritten: break
     case .syncTriedAgain:
       do { try base.sync() } catch { try base.sync() }
     default: try base.sync()
@@ -87,6 +106,7 @@ private final class BuggyFile: DiskFile {
       state.value.isSyncOwed = false
       try base.sync()
     }
+    state.value.isOverwritten = lane != nil && position == GroupHeader.bytes
     try base.write(buffers, at: position)
   }
 

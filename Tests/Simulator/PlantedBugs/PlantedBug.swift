@@ -79,6 +79,17 @@ public enum PlantedBug: String, CaseIterable, Codable, Sendable {
   case objectNotDeleted
   /// A local trim removes one record beyond the committed end of the tier.
   case evictedBeyondCommit
+  /// The copy of a segment without erased records is not synced before it replaces the segment.
+  case rewriteNotSynced
+  /// The directory is not synced after such a copy has replaced its segment.
+  case rewriteNameNotSynced
+  /// A WAL file is not synced after it was overwritten with zeros.
+  case overwriteNotSynced
+
+  /// Whether the bug affects only `ErasureSimulation`.
+  public var needsErasure: Bool {
+    [.rewriteNotSynced, .rewriteNameNotSynced, .overwriteNotSynced].contains(self)
+  }
 
   var needsTier: Bool {
     [.objectNotStored, .liveObjectDeleted, .objectNotDeleted, .evictedBeyondCommit].contains(self)

@@ -37,11 +37,11 @@ final class SimFileSystem {
     case remove(String)
     case rename(String, to: String, Node)
 
-    /// The directory that must be synced to make the operation durable.
-    var directory: String {
+    /// Whether syncing `directory` makes the operation durable.
+    func isIn(_ directory: String) -> Bool {
       switch self {
-      case .create(let path, _), .remove(let path), .rename(_, let path, _):
-        return SimFileSystem.parent(path)
+      case .create(let path, _), .remove(let path): SimFileSystem.parent(path) == directory
+      case .rename(let from, let to, _): [from, to].map(SimFileSystem.parent).contains(directory)
       }
     }
   }
@@ -136,8 +136,8 @@ final class SimFileSystem {
 
   /// Makes the names in `directory` durable.
   func syncNames(in directory: String) {
-    for change in changes where change.directory == directory { apply(change) }
-    changes.removeAll { $0.directory == directory }
+    for change in changes where change.isIn(directory) { apply(change) }
+    changes.removeAll { $0.isIn(directory) }
     forgetUnnamedFiles()
   }
 
@@ -281,6 +281,26 @@ final class SimFileSystem {
       CrashSurvival(
         pagesKept: [0, 0, 30, 60, 100][random.below(5)], pagesTorn: [0, 20, 50][random.below(3)],
         namesKept: [0, 50, 50, 100][random.below(4)], namesInOrder: random.oneIn(2))
+    }
+  }
+
+  /// The files that exist or that a power loss can bring back, sorted by path.
+  var recoverableFiles: [(path: String, file: File)] {
+    var entries = durableNames.map { (path: $0.key, node: $0.value) }
+    for change in changes {
+      switch change {
+      case .create(let path, let node), .rename(_, let path, let node): entries.append((path, node))
+      case .remove: break
+      }
+    }
+    let directories = Set(entries.filter { $0.node == .directory }.map(\.path))
+    func isReachable(_ path: String) -> Bool {
+      let parent = Self.parent(path)
+      return parent.isEmpty || directories.contains(parent) && isReachable(parent)
+    }
+    return entries.sorted { $0.path < $1.path }.compactMap { path, node in
+      guard case .file(let number) = node, isReachable(path) else { return nil }
+      return files[number].map { (path, $0) }
     }
   }
 

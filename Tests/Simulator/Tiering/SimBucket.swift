@@ -58,6 +58,8 @@ final class SimBucket: ObjectStore {
   var names: [String] { state.value.objects.keys.sorted() }
   var counts: Counts { state.value.counts }
 
+  func contents(of name: String) -> ByteBuffer { state.value.objects[name]! }
+
   func change(_ faults: BucketFaults) {
     guard faults != state.value.faults else { return }
     state.value.faults = faults
