@@ -61,7 +61,7 @@ extension Queries {
   }
 
   /// Erases the keys of an input's records, which `Engine.erase` has already hidden in that stream. Replies with the
-  /// erasure's ID once no read returns their data, and all earlier output is written. A call that fails can be repeated.
+  /// erasure's ID once no read returns their data, and all earlier output is written. A failed call can be repeated.
   /// - Parameter ends: For each shard of `input`, the offset from which records of the keys are kept.
   package func eraseState(
     of query: ContinuousQuery, keys: [[UInt8]], input: Stream, ends: [Offset],

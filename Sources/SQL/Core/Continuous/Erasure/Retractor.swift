@@ -14,7 +14,7 @@ package struct ErasureTarget {
 /// A search of one keyspace. The keys that it passes on lack the prefix of that keyspace.
 struct StateSearch {
   enum Removal {
-    /// The match is a record key, for which the input gets a `null` record. If `isChecked`, the entry must then be gone.
+    /// The match is a record key, for which the input gets a `null` record. If `isChecked`, the entry must be gone.
     case deleteRecord(isChecked: Bool)
     case call((_ match: ByteBuffer, StepOutput) throws(SQLError) -> Void)
   }
