@@ -429,6 +429,15 @@ final class QueryRun {
     var step = planned
     isSmallStep = step.batches.reduce(0) { $0 + $1.records.chunk.byteCount } < stepBytes / 16
     step.skipsFailedWindow = skip == .window
+    for (index, batch) in planned.batches.enumerated()
+    where (query.kind == .view || plan?.usesEventTime == true)
+      && plan?.inputs[batch.input].readsRows == false
+    {
+      guard let erasures = engine.stream(of: query.spec.inputs[batch.input].stream)?.erasures else {
+        continue
+      }
+      step.batches[index].records.hideKeptDeletes(of: erasures)
+    }
     if query.kind == .query, plan?.usesEventTime == false {
       step.outputTime = Pipeline(engine: engine).downstreamTime(of: query)
     }

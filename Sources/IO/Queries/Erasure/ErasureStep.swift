@@ -156,6 +156,20 @@ final class ErasureStep {
   }
 }
 
+extension ScanBatch {
+  /// Hides the delete records that a cascade keeps visible for the readers of rows. A statement that reads them as
+  /// events would store their keys again after its own erasure.
+  mutating func hideKeptDeletes(of erasures: StreamErasures) {
+    let (shard, start) = (shard, range.lowerBound)
+    let entries = erasures.pending.filter { !$0.origins.isEmpty && $0.ends[shard] > start }.flatMap
+    {
+      erasure in erasure.keys.map { ErasureMask.Entry(key: $0, end: erasure.ends[shard]) }
+    }
+    guard !entries.isEmpty else { return }
+    chunk = ErasureMask(generation: erasures.generation, entries: entries).apply(to: chunk) ?? chunk
+  }
+}
+
 extension ContinuousQuery {
   /// Returns the indices of the inputs that read the stream with this incarnation.
   package func inputs(reading stream: UInt64?) -> [Int] {
