@@ -433,10 +433,10 @@ final class QueryRun {
     where (query.kind == .view || plan?.usesEventTime == true)
       && plan?.inputs[batch.input].readsRows == false
     {
-      guard let erasures = engine.stream(of: query.spec.inputs[batch.input].stream)?.erasures else {
-        continue
-      }
-      step.batches[index].records.hideKeptDeletes(of: erasures)
+      guard let stream = engine.stream(of: query.spec.inputs[batch.input].stream),
+        stream.erasures?.isFinished == false, let current = services.owner.queries?.current(query)
+      else { continue }
+      step.batches[index].records.hideKeptDeletes(of: stream, from: current)
     }
     if query.kind == .query, plan?.usesEventTime == false {
       step.outputTime = Pipeline(engine: engine).downstreamTime(of: query)

@@ -159,11 +159,15 @@ final class ErasureStep {
 extension ScanBatch {
   /// Hides the delete records that a cascade keeps visible for the readers of rows. A statement that reads them as
   /// events would store their keys again after its own erasure.
-  mutating func hideKeptDeletes(of erasures: StreamErasures) {
-    let (shard, start) = (shard, range.lowerBound)
-    let entries = erasures.pending.filter { !$0.origins.isEmpty && $0.ends[shard] > start }.flatMap
-    {
-      erasure in erasure.keys.map { ErasureMask.Entry(key: $0, end: erasure.ends[shard]) }
+  mutating func hideKeptDeletes(of stream: Stream, from query: ContinuousQuery) {
+    guard let erasures = stream.erasures, !erasures.isFinished else { return }
+    let all = query.spec.erasures.recent + query.spec.erasures.pending
+    let cascades = Set(all.filter { $0.input == stream.incarnation }.flatMap(\.origins))
+    var entries: [ErasureMask.Entry] = []
+    for erasure in erasures.pending where erasure.ends[shard] > range.lowerBound {
+      let own = ErasureOrigin(stream: stream.incarnation, id: erasure.summary.id)
+      guard !cascades.isDisjoint(with: erasure.origins + [own]) else { continue }
+      entries += erasure.keys.map { ErasureMask.Entry(key: $0, end: erasure.ends[shard]) }
     }
     guard !entries.isEmpty else { return }
     chunk = ErasureMask(generation: erasures.generation, entries: entries).apply(to: chunk) ?? chunk
