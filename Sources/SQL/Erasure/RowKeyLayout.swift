@@ -60,7 +60,7 @@ package struct RowKeyLayout: Sendable, Equatable {
   /// Decodes a JSON string, or the hexadecimal form of text that is not UTF-8.
   private static func quotedText(_ term: UnsafeRawBufferPointer) -> [UInt8]? {
     if term.first == UInt8(ascii: "\"") {
-      return (try? JSONScanner.recordExtent(term)) == nil ? nil : JSONText.unescaped(term)
+      return (try? JSONScanner.recordExtent(term)) == nil ? nil : JSONScanner.unescaped(term)
     }
     guard term.starts(with: "t'".utf8) else { return nil }
     return stride(from: 2, to: term.count - 2, by: 2).compactMap {
