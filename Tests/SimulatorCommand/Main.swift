@@ -14,6 +14,7 @@ struct Main {
   private var isPools = false
   private var isRelocations = false
   private var isOwners = false
+  private var isErasure = false
   private var isTiered = false
   private var bug: String?
   private var isVerbose = false
@@ -44,6 +45,7 @@ struct Main {
       case "--pools": isPools = true
       case "--relocations": (isPools, isRelocations) = (true, true)
       case "--owners": isOwners = true
+      case "--erasure": isErasure = true
       case "--tiered": isTiered = true
       case "--bug": bug = value(argument) { $0 }
       case "--verbose": isVerbose = true
@@ -69,8 +71,12 @@ struct Main {
   }
 
   private func play(_ seed: UInt64) -> Outcome {
-    let simulation = Simulation(
-      seed: seed, trace: Trace(echoes: isVerbose), bug: planted(), isTiered: isTiered)
+    let (trace, bug) = (Trace(echoes: isVerbose), planted() as PlantedBug?)
+    if isErasure || bug?.needsErasure == true {
+      return ErasureSimulation(seed: seed, trace: trace, bug: bug, isTiered: isTiered)
+        .run(steps: steps ?? ErasureSimulation.stepsDefault)
+    }
+    let simulation = Simulation(seed: seed, trace: trace, bug: bug, isTiered: isTiered)
     let steps = steps ?? Simulation.stepsDefault
     return trials > 0
       ? simulation.runWithCorruption(steps: steps, trials: trials) : simulation.run(steps: steps)
@@ -108,7 +114,7 @@ struct Main {
     print("millrace-sim: \(message)")
     print("usage: millrace-sim [--seed N] [--seeds COUNT] [--turns N] [--verbose]")
     print("                    [--damage TRIALS | --tiered] [--bug NAME]")
-    print("                    [--cluster | --pools | --relocations | --owners]")
+    print("                    [--cluster | --pools | --relocations | --owners | --erasure]")
     print("bugs: \(PlantedBug.allCases.map(\.rawValue).joined(separator: ", "))")
     print("of a cluster: \(ClusterBug.allCases.map(\.rawValue).joined(separator: ", "))")
     print("of pools: \(PoolBug.allCases.map(\.rawValue).joined(separator: ", "))")

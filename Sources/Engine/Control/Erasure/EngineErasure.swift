@@ -34,12 +34,15 @@ package struct ErasureStatus: Sendable {
 extension Engine {
   /// Hides the existing records of `keys` on every node, and schedules their removal from storage. A call that fails
   /// can be repeated.
+  /// - Parameter limits: For each shard, the offset from which records are kept, instead of its tail. The stream of a
+  ///   view requires it, because its later changes must still add up to its rows.
   package func erase(
-    keys: [[UInt8]], in stream: Stream, origin: ErasureOrigin? = nil, on executor: any Executor,
+    keys: [[UInt8]], in stream: Stream, before limits: [Offset]? = nil,
+    origin: ErasureOrigin? = nil, on executor: any Executor,
     reply: @escaping CatalogReply<ErasureReceipt>
   ) {
     let finish: CatalogReply<ErasureReceipt> = { result in executor.run { reply(result) } }
-    guard stream.view == nil, !ResourceName.isSystemStream(stream.name) else {
+    guard stream.view == nil || limits != nil, !ResourceName.isSystemStream(stream.name) else {
       let reason = "records cannot be erased from a system stream or from the stream of a view."
       return finish(.failure(.invalid(field: "key", reason: reason)))
     }
@@ -52,7 +55,7 @@ extension Engine {
       if let error {
         return finish(.failure(error == .gone ? .notFound : .failed("\(error)", applied: .no)))
       }
-      let ends = stream.shards.map(\.tail)
+      let ends = limits ?? stream.shards.map(\.tail)
       ReaderPositions.collect(of: stream, in: self, on: executor) { [self] positions in
         positions.findUndeliveredDeletes(of: keys, before: ends, in: self, on: executor) {
           [self] kept in

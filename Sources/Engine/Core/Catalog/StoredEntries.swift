@@ -33,6 +33,7 @@ package struct StoredStream: DirectoryDocument {
     if erasures != nil { features.insert(.erasure) }
     if erasures?.hasRenumberedErasure == true { features.insert(.stateErasure) }
     if table != nil { features.insert(.tables) }
+    if table?.spec.erasures.pending.isEmpty == false { features.insert(.stateErasure) }
     return features
   }
 
