@@ -74,8 +74,7 @@ def pipeline(tmp_path):
 def test_no_file_keeps_the_person_and_everything_else_stays(pipeline, tmp_path):
     server, database = pipeline, tmp_path / "copy.db"
     server.create("people", {"table": True, "shards": 2})
-    for stream in ("dead", "failed"):
-        server.create(stream)
+    server.create("dead")
     create(server, "views", "profiles", "SELECT * FROM people")
     create(server, "views", "cities", "SELECT city, count(*) AS n, min(note) AS first FROM people GROUP BY city")
     create(server, "queries", "notes", "SELECT id, note FROM people", into="out")
@@ -84,15 +83,16 @@ def test_no_file_keeps_the_person_and_everything_else_stays(pipeline, tmp_path):
         subscribe(server, "hook", "out", delivery={"type": "webhook", "url": receiver.url, "secret": SECRET})
         server.connect(
             "copy", "destination-sqlite", {"path": str(database)}, stream="people", target="people",
-            mode="append_dedup", primary_key=["id"])
+            mode="append_dedup", primary_key=[["id"]])
         # The catalog encrypts this configuration.
         lines = [record(person(name)) for name in NAMES] + [state()]
         server.connect(
             "crm", "source-scripted", {"lines": lines}, schedule="once",
-            streams=[{"name": "rows", "stream": "people", "primary_key": ["id"]}])
+            streams=[{"name": "rows", "stream": "people", "primary_key": [["id"]]}])
         server.wait_for("crm", "completed")
         messages = take(server, "worker", 3)
-        settle(server, "worker", term=[{"ack_id": one["ack_id"], "reason": one["value"]["note"]} for one in messages])
+        reasons = [{"ack_id": one["ack_id"], "reason": one["record"]["value"]["note"]} for one in messages]
+        settle(server, "worker", term=reasons)
         wait_for_records(server, "dead", 3)
         wait_for(server, "/v1/subscriptions/hook/attempts", lambda page: len(page["items"]) == 3)
         until(lambda: select(database, "people") == NAMES)
@@ -130,7 +130,7 @@ def test_no_file_keeps_the_person_and_everything_else_stays(pipeline, tmp_path):
         assert files_with(server, "note-of-ada") == []
         for stream in ("people", "profiles", "out", "dead"):
             assert keys(server, stream) == ["bob", "eve"], stream
-        reasons = [one["reason"] for one in server.get("/v1/subscriptions/worker/dead-letters").json["items"]]
+        reasons = [one["reason"] for one in server.get("/v1/subscriptions/worker/dead_letters").json["items"]]
         assert sorted(reasons) == ["erased", "note-of-bob-1", "note-of-eve-1"]
         kept = server.get("/v1/subscriptions/hook/attempts").json["items"][-3:]
         assert [one["id"] for one in kept] == [one["id"] for one in attempts]
@@ -144,8 +144,8 @@ def test_only_the_destinations_that_can_delete_the_row_receive_the_delete(pipeli
     server = pipeline
     server.create("dead")
     sinks = {
-        "latest": {"mode": "append_dedup", "primary_key": ["id"]}, "history": {"mode": "append"},
-        "notes": {"mode": "append_dedup", "primary_key": ["note"], "dead_letter": {"stream": "dead"}}}
+        "latest": {"mode": "append_dedup", "primary_key": [["id"]]}, "history": {"mode": "append"},
+        "notes": {"mode": "append_dedup", "primary_key": [["note"]], "dead_letter": {"stream": "dead"}}}
     for name, fields in sinks.items():
         server.connect(name, "destination-sqlite", {"path": str(tmp_path / name)}, stream="s", target="t", **fields)
     append(server, "s", [*map(person, NAMES), {"id": "ada"}, {"id": "bob"}], key="id")
@@ -171,7 +171,7 @@ def test_forks_and_cycles_are_followed_and_untraced_copies_are_named(fresh, tmp_
     assert server.request("PUT", "/v1/stream/branch", None, {"Stream-Forked-From": "/v1/stream/s"}).status == 201
     for stream, dead in [("s", "retry"), ("retry", "s"), ("s", "shared"), ("other", "shared")]:
         subscribe(server, f"{stream}-{dead}", stream, dead_letter={"stream": dead})
-    create(server, "queries", "rekey", "SELECT city AS _key, note FROM s", into="by-city")
+    create(server, "queries", "rekey", "SELECT city, note FROM s", into="by-city", key="city")
     wait_for_records(server, "by-city", 3)
     assert "note-of-ada" in json.dumps(server.read_all("branch"))
     output = Cli(tmp_path, server).run("streams", "erase", "s", "--key", "ada", "--cascade", "--wait").output
@@ -209,15 +209,16 @@ def test_a_missing_scope_changes_nothing_and_names_only_visible_resources(fresh)
 
 def test_an_interrupted_cascade_is_done_only_after_it_is_repeated(fresh):
     server = fresh().start()
-    server.create("s")
-    server.create("dead", {"shards": 1024})
+    for stream in ("s", "dead"):
+        server.create(stream)
     subscribe(server, "worker", "s", dead_letter={"stream": "dead"})
     append(server, "s", map(person, NAMES), key="id")
     settle(server, "worker", term=[{"ack_id": one["ack_id"], "reason": "bad"} for one in take(server, "worker", 3)])
-    until(lambda: server.get("/v1/subscriptions/worker/dead-letters").json["items"][2:])
-    # A stream with this many shards has room for 1,024 pending keys.
-    for count in (1000, 24):
-        assert server.request("POST", "/v1/streams/dead:erase", {"keys": [f"{n}" for n in range(count)]}).status == 200
+    until(lambda: server.get("/v1/subscriptions/worker/dead_letters").json["items"][2:])
+    # The stream reaches its limit of pending keys.
+    for part in range(10):
+        body = {"keys": [f"{part}-{number}" for number in range(1000)]}
+        assert server.request("POST", "/v1/streams/dead:erase", body).status == 200
     failed = send(server, "s")
     assert failed.status == 503 and "stream dead" in failed.json["detail"] and keys(server, "s") == ["bob", "eve"]
     server.kill()
