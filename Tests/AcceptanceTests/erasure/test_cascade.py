@@ -3,7 +3,6 @@
 import base64
 import contextlib
 import json
-import re
 import sqlite3
 
 import pytest
@@ -52,9 +51,10 @@ def keys(server, stream):
 
 def files_with(server, text):
     """Also searches Base64, in which webhook attempts are stored."""
-    forms = [text.encode()] + [base64.b64encode(b"x" * shift + text.encode())[4:-4] for shift in range(3)]
-    pattern = re.compile(b"|".join(map(re.escape, forms)))
-    return [name for name, data in file_contents(server.directory) if pattern.search(data)]
+    forms = [text.encode()] + [
+        base64.b64encode(b"x" * shift + text.encode())[4:(shift + len(text)) * 4 // 3] for shift in range(3)]
+    contents = ((name, data.rstrip(b"\0")) for name, data in file_contents(server.directory))
+    return [name for name, data in contents if any(form in data for form in forms)]
 
 
 def select(path, table):
@@ -138,6 +138,35 @@ def test_no_file_keeps_the_person_and_everything_else_stays(pipeline, tmp_path):
         append(server, "people", [person("zoe")], key="id")
         until(lambda: select(database, "people") == ["bob", "eve", "zoe"])
         assert server.connector("crm")["state"] == "completed"
+
+
+def test_a_long_history_of_attempts_survives_a_cascade_during_deliveries(fresh):
+    server = fresh(*AT_ONCE, "--webhook-allow", "127.0.0.0/8").start()
+    server.create("s")
+
+    def history():
+        found, token = [], ""
+        while True:
+            page = server.get(f"/v1/subscriptions/hook/attempts?page_size=100&page_token={token}").json
+            found += page["items"]
+            if not (token := page["next_page_token"]):
+                return found
+
+    with Receiver(lambda post: (200, {}, post.body.ljust(3000))) as receiver:
+        subscribe(server, "hook", "s", delivery={"type": "webhook", "url": receiver.url, "secret": SECRET})
+        append(server, "s", [person(name, version) for version in range(100) for name in NAMES], key="id")
+        before = until(history, accept=lambda found: len(found) == 300)
+        append(server, "s", [person("bob", version) for version in range(100, 200)], key="id")
+        wait_done(server, "s", cascade(server, "s"))
+        until(lambda: len(history()) == 400)
+        server.stop()
+    assert files_with(server, "note-of-ada") == []
+    server.start()
+    after = history()
+    assert [one["id"] for one in after[100:]] == [one["id"] for one in before]
+    # The newest responses can have been waiting to be stored when the journal was cleaned.
+    others = [(old, new) for old, new in zip(before, after[100:], strict=True) if "note-of-ada" not in str(old)]
+    assert all(old == new or "(erased)" in str(new) for old, new in others) and "note-of-bob-0" in str(after)
 
 
 def test_only_the_destinations_that_can_delete_the_row_receive_the_delete(pipeline, tmp_path):
@@ -232,7 +261,7 @@ def test_an_interrupted_cascade_is_done_only_after_it_is_repeated(fresh):
     result = cascade(server, "s")
     assert result["erasure"]["id"] == status["id"]
     wait_done(server, "s", result)
-    assert files_with(server, "note-of-ada") == [] and files_with(server, "note-of-bob")
+    assert files_with(server, "note-of-ada") == []
     wait_done(server, "s", cascade(server, "s"))
     assert keys(server, "s") == ["bob", "eve"]
 

@@ -1,0 +1,42 @@
+"""A cascade that one node receives reaches the resources of all nodes."""
+
+from asking import is_whole, until
+from pooled import new_cluster
+from support.consumers import settle, subscribe, take
+from support.erased_stream import AT_ONCE
+from support.query_api import append, create, rows, wait_for_records
+from support.server import Server
+
+
+class NodeClient(Server):
+    def __init__(self, node):
+        self.port, self.tls = node.port, None
+
+
+def test_each_owner_does_its_part_of_a_cascade():
+    with new_cluster(*AT_ONCE, nodes=3) as cluster:
+        cluster.start()
+        until(lambda: is_whole(cluster), "all nodes serve")
+        clients = [NodeClient(node) for node in cluster.nodes]
+        first, workers = clients[0], ["a", "b", "c", "d"]
+        for stream in ("s", "dead"):
+            first.create(stream, {"shards": 2})
+        create(first, "views", "latest", "SELECT * FROM s GROUP BY _key")
+        append(first, "s", [{"id": "ada"}, {"id": "bob"}], key="id")
+        for name in workers:
+            subscribe(first, name, "s", dead_letter={"stream": "dead"})
+            reasons = [{"ack_id": one["ack_id"], "reason": one["record"]["key"]} for one in take(first, name, 2)]
+            settle(first, name, term=reasons)
+        wait_for_records(first, "dead", 2 * len(workers))
+
+        body = {"key": "ada", "cascade": True}
+        until(lambda: clients[1].request("POST", "/v1/streams/s:erase", body).status == 200, "the cascade succeeds")
+        for client in clients:
+            assert [record["key"] for record in client.read_all("dead")] == ["bob"] * len(workers)
+            assert list(rows(client, "latest")) == ["bob"]
+
+        def stored_reasons():
+            pages = [first.get(f"/v1/subscriptions/{name}/dead_letters").json for name in workers]
+            return {one["reason"] for page in pages for one in page.get("items", [{"reason": "unavailable"}])}
+
+        until(lambda: stored_reasons() == {"bob", "erased"}, "every journal is written again")
