@@ -12,7 +12,7 @@ final class ObjectScrubber {
   private var isComplete = false
   /// The adopted stores for which `progress` holds.
   private var adopted: Set<String> = []
-  /// The IDs of the committed objects for which `progress` holds.
+  /// The IDs of the committed and trimmed objects for which `progress` holds.
   private var known: Set<UInt64> = []
 
   private var context: TierContext { objects.context }
@@ -46,7 +46,7 @@ final class ObjectScrubber {
       // Trimmed objects are rewritten too, because backups may need their other records.
       let kept = index.keptForBackups(by: store)
         .filter { wasOwned($0) || !index.shadowed.contains($0) }
-      rewind(forMergesIn: index)
+      rewind(forChangesIn: index)
       // The later records in a former store's merged object are kept. `deleteUnused` reports one that is not adopted.
       let committed = index.spans.compactMap { span -> TierIndex.Span? in
         guard span.isPartOfMerge(besides: store) else { return span }
@@ -81,13 +81,18 @@ final class ObjectScrubber {
       }, reply: listed)
   }
 
-  /// Moves `progress` back to the first object that was merged since the last listing, because its sources may have
-  /// been read before they were rewritten. Returns whether it has moved.
+  /// Moves `progress` back to the first object that the last listing did not cover, and returns whether it has moved.
+  /// The sources of a merged object may have been read before they were rewritten. An upload that was never committed
+  /// counts as trimmed once a trim has passed it, and must then be rewritten instead of deleted.
   @discardableResult
-  private func rewind(forMergesIn index: TierIndex) -> Bool {
-    defer { known = Set(index.spans.map(\.object.id)) }
-    let merged = index.spans.first { $0.object.generation > 0 && !known.contains($0.object.id) }
-    guard let base = merged?.object.base, base < progress.end else { return false }
+  private func rewind(forChangesIn index: TierIndex) -> Bool {
+    let committed = index.spans.map(\.object)
+    let trimmed = index.keptForBackups(by: context.options.storeID)
+    defer { known = Set((committed + trimmed).map(\.id)) }
+    let changed = (committed.filter { $0.generation > 0 } + trimmed).filter {
+      !known.contains($0.id)
+    }
+    guard let base = changed.map(\.base).min(), base < progress.end else { return false }
     progress.end = base
     return true
   }
@@ -190,8 +195,8 @@ final class ObjectScrubber {
     let listed: Reply<TierIndex> = onLocalSuccess(else: reply) { [self] index in
       let fenced: Reply<Bool> = onLocalSuccess(else: reply) { [self] isFenced in
         guard isFenced else { return reply(.failure(.lost("another node has uploaded meanwhile"))) }
-        guard !rewind(forMergesIn: index) else {
-          return reply(.failure(.lost("objects were merged meanwhile")))
+        guard !rewind(forChangesIn: index) else {
+          return reply(.failure(.lost("objects were merged or trimmed meanwhile")))
         }
         let store = context.options.storeID
         let rewritten = index.shadowed.filter(wasOwned) + index.leftovers(besides: store)
