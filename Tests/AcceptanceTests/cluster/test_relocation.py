@@ -41,6 +41,14 @@ def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp
         for neighbour in neighbours:
             neighbour.append(node)
         neighbours[0].grow_until_moved(node)
+        # Journals and closed streams are moved out of a retired pool too.
+        for neighbour in neighbours[3:]:
+            subscription = f"/v1/subscriptions/{neighbour.name}"
+            send(node, "PUT", subscription, {"stream": neighbour.name, "start": "earliest"})
+            [message] = send(node, "POST", f"{subscription}:pull", {"wait": "20s"})["messages"]
+            send(node, "POST", f"{subscription}:ack", {"ack": [message["ack_id"]]})
+        closed = ModelStream(node, "closed")
+        send(node, "POST", f"{closed.path}:close")
         for _ in range(40):
             wide.append("ada", "bob", size=200_000)
         for stream, shard in ((wide, 1), (small, 0)):
@@ -49,6 +57,9 @@ def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp
             # One trim ends inside a frame, whose first record is erased.
             stream.trim(shard, 2 - shard)
         small.append("ada", "bob")
+        # Two erasures can retire both pools at the same time.
+        other = ErasedStream(wide.server, "other")
+        other.append("ada", "bob")
         is_over = threading.Event()
 
         def keep_appending() -> None:
@@ -57,7 +68,7 @@ def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp
                 for neighbour in neighbours[:3]:
                     neighbour.append(node)
 
-        erasures = {stream: stream.erase("ada") for stream in (wide, small)}
+        erasures = {stream: stream.erase("ada") for stream in (wide, small, other)}
         appender = pool.submit(keep_appending)
         try:
             # The test stays valid if a slow machine misses the moment and kills the owner after the copy.
@@ -65,7 +76,8 @@ def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp
             restart(cluster, owner)
             for stream, erasure in erasures.items():
                 stream.wait_done(erasure)
-                assert traces(cluster, stream) == []
+                # NATS confirms a deletion when the stream's leader has applied it, and the other replicas follow.
+                until(lambda stream=stream: not traces(cluster, stream), "every server has applied the deletion")
         finally:
             is_over.set()
         appender.result()
@@ -85,6 +97,11 @@ def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp
         for neighbour in neighbours:
             neighbour.append(node)
             neighbour.check(node)
+        for neighbour in neighbours[3:]:
+            pulled = send(node, "POST", f"/v1/subscriptions/{neighbour.name}:pull", {"wait": "20s"})
+            assert [message["record"]["offset"] for message in pulled["messages"]] == ["1"]
+        refusal = until(lambda: node.call(*closed.next_request(1)), accept=lambda response: response[0] < 500)
+        assert json.loads(refusal[1])["code"] == "stream_closed"
         assert not json.loads(command("verify", "--json", "--url", node.url).stdout)["findings"]
         assert "pool_missing" not in str(send(node, "GET", "/v1/problems"))
         assert command("backup", tmp_path / "backup.tar", "--url", node.url).returncode == 0
