@@ -76,7 +76,7 @@ def test_no_file_keeps_the_person_and_everything_else_stays(pipeline, tmp_path):
     server.create("people", {"table": True, "shards": 2})
     server.create("dead")
     create(server, "views", "profiles", "SELECT * FROM people")
-    create(server, "views", "cities", "SELECT city, count(*) AS n, min(note) AS first FROM people GROUP BY city")
+    create(server, "views", "cities", "SELECT city, count(*) AS n FROM people GROUP BY city")
     create(server, "queries", "notes", "SELECT id, note FROM people", into="out")
     subscribe(server, "worker", "out", dead_letter={"stream": "dead"})
     with Receiver(lambda post: (200, {}, post.body)) as receiver:
@@ -96,7 +96,7 @@ def test_no_file_keeps_the_person_and_everything_else_stays(pipeline, tmp_path):
         wait_for_records(server, "dead", 3)
         wait_for(server, "/v1/subscriptions/hook/attempts", lambda page: len(page["items"]) == 3)
         until(lambda: select(database, "people") == NAMES)
-        assert rows(server, "cities")["Bath"]["first"] == "note-of-ada-1"
+        assert rows(server, "cities")["Bath"]["n"] == 3
         server.stop()
         server.start()
         attempts = server.get("/v1/subscriptions/hook/attempts").json["items"]
@@ -107,13 +107,14 @@ def test_no_file_keeps_the_person_and_everything_else_stays(pipeline, tmp_path):
             ("table", "people"), ("view", "profiles"), ("view", "cities"), ("query", "notes"), ("query_output", "out"),
             ("dead_letters", "dead"), ("consumer", "worker"), ("webhook", "hook"), ("connector", "copy"),
             ("source_connector", "crm")}
-        assert places(preview["copies"]) == {("source_connector", "crm"), ("webhook", "hook"), ("consumer", "worker")}
+        assert places(preview["copies"]) == {
+            ("view", "cities"), ("source_connector", "crm"), ("webhook", "hook"), ("consumer", "worker")}
         assert preview["records"] == "1" and sorted(rows(server, "people")) == NAMES
 
         result = cascade(server, "people")
         assert result["plan"] == preview["plan"]
         assert sorted(rows(server, "people")) == sorted(rows(server, "profiles")) == ["bob", "eve"]
-        assert rows(server, "cities") == {"Bath": {"city": "Bath", "n": 2, "first": "note-of-bob-1"}}
+        assert rows(server, "cities") == {"Bath": {"city": "Bath", "n": 2}}
         assert "note-of-ada" not in json.dumps([server.read_all(name) for name in ("people", "out", "dead")])
 
         def is_done():

@@ -21,7 +21,9 @@ struct PossibleCopies {
     case backups
 
     static func rowStep(ofView name: String) -> String {
-      "Erase each row by its own key with POST /v1/views/\(name):erase. The other rows stay."
+      "If a row still has the data, erase it by its own key with POST /v1/views/\(name):erase. To "
+        + "remove earlier versions of the rows, trim the stream \(name) once its readers have "
+        + "caught up. The other rows stay in both cases."
     }
 
     /// No step may destroy anything but the data of the erased keys.
