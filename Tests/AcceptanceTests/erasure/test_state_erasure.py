@@ -18,6 +18,7 @@ from support.server import LONG, drawn_seed
 from support.tokens import Tokens, bearer
 
 CITIES = ["Oslo", "Rome", "Lima"]
+MARKERS = [re.compile(rb"tag-\d+\."), re.compile(rb"once-\d+\.")]
 DAY = {"time": "at", "idle": None}
 
 
@@ -77,7 +78,7 @@ def ordered(values):
 def traces(server, markers):
     """Returns the markers that each file still has."""
     found = {
-        name: markers & {match.decode() for match in re.findall(rb"(?:tag|once)-\d+\.", data)}
+        name: markers & {match.decode() for pattern in MARKERS for match in pattern.findall(data)}
         for name, data in file_contents(server.directory / "data")}
     return {name: left for name, left in found.items() if left}
 
