@@ -8147,6 +8147,7 @@ components:
         hint: { description: A suggestion for fixing the request., type: string }
         file: { description: "For `damaged`, the path of the corrupt file, relative to the data directory.", type: string }
         etag: { description: "For `revision_mismatch`, the current ETag.", type: string }
+        erasure: { description: "The ID of a cascading erasure that must be repeated.", $ref: "#/components/schemas/UInt64" }
         tail: { description: The current tail of the shard., $ref: "#/components/schemas/Offset" }
         earliest: { description: The offset of the oldest retained record in the shard., $ref: "#/components/schemas/Offset" }
         cursor: { description: "For `trimmed`, a cursor from which reading can continue.", type: string }
