@@ -8121,6 +8121,7 @@ components:
         query: { description: The query that was not found., type: string }
         view: { description: The view that the error refers to., type: string }
         key: { description: The key of the row that was not found., type: string }
+        streams: { description: "For `row_recomputed`, the inputs of the view that the token may see.", type: array, items: { type: string } }
         connector: { description: The connector that was not found., type: string }
         connector_type: { description: The connector type that was not found., type: string }
         node: { description: The node that the error refers to., type: string }
