@@ -157,6 +157,8 @@ public final class PoolSimulation {
   private func completeErasures() {
     nodes[0].logs.change(SimLogFaults())
     for shard in shards where world.violation == nil {
+      // A trim that fails on full servers can leave its records purged. The erasure then asks for it to be repeated.
+      owners.last { $0.shard === shard }?.perform { $0.trim(before: $0.shard.maybeTrimmed) }
       shard.erase(keyOf: 0)
       var isDone = false
       for _ in 0..<40 where !isDone {

@@ -157,6 +157,10 @@ final class PooledShardOwner: LogClient {
     // In a shard that is a single range of the index, only a trim to the tail frees messages.
     let isInside = shard.millisecondsPerRecord > 0 && draw < 250
     let before = draw < (isInside ? 20 : 150) ? durable : offset(isInside ? draw / 4 : draw % 4)
+    trim(before: before)
+  }
+
+  func trim(before: Offset) {
     shard.maybeTrimmed = max(shard.maybeTrimmed, before)
     store.trim(shard.id, before: before, epoch: epoch)
   }

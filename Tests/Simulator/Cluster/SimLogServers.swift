@@ -15,6 +15,8 @@ package final class SimLogServers {
     /// Sorted by sequence. Purged messages leave gaps.
     var messages: [LoggedMessage] = []
     var last: UInt64 = 0
+    /// The last message before the latest purge. A replica that has applied the purge has that message too.
+    var lastBeforePurge: UInt64 = 0
     /// The values in the log's files, from which a purge does not remove them.
     var values: Set<StoredValue> = []
     /// The sequence of each message ID, for deduplication.
@@ -94,6 +96,7 @@ package final class SimLogServers {
   func purge(_ name: String, subject: String?, below sequence: UInt64) -> Bool {
     guard logs[name] != nil else { return false }
     let sequence = poolBug == .newestPurged && name.hasPrefix(PoolID.prefix) ? .max : sequence
+    logs[name]!.lastBeforePurge = logs[name]!.last
     logs[name]!.messages.removeAll {
       $0.sequence < sequence && (subject == nil || $0.subject == subject)
     }

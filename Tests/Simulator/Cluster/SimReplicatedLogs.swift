@@ -213,7 +213,9 @@ package final class SimReplicatedLogs: MeasurableLogs {
       if servers.modelsRelocations, log.text.hasPrefix(PoolID.prefix), faults.laggingReads > 0,
         servers.random.oneIn(faults.laggingReads)
       {
-        messages.removeLast(min(messages.count, servers.random.below(12)))
+        let applied = servers.logs[log.text]!.lastBeforePurge
+        let lag = servers.random.below(12)
+        messages.removeLast(min(messages.count { $0.sequence > applied }, lag))
       }
       var subjects = Set(messages.map(\.subject))
       if servers.relocationBug == .poolDeletedEarly,
