@@ -36,10 +36,10 @@ enum Routes {
       "POST", "/v1/streams/{stream}:erase", "eraseKey", async: ErasureHandlers.erase,
       [.hasDryRun, .refreshesCatalog], on: .stream, needs: .eraseStreams),
     Route(
-      "GET", "/v1/streams/{stream}/erasures", "listErasures", ErasureHandlers.list,
+      "GET", "/v1/streams/{stream}/erasures", "listErasures", async: ErasureHandlers.list,
       .refreshesCatalog, on: .stream, needs: .inspectErasures),
     Route(
-      "GET", "/v1/streams/{stream}/erasures/{erasure}", "getErasure", ErasureHandlers.get,
+      "GET", "/v1/streams/{stream}/erasures/{erasure}", "getErasure", async: ErasureHandlers.get,
       .refreshesCatalog, on: .stream, needs: .inspectErasures),
     Route(
       "GET", "/v1/streams/{stream}/table", "getTable", async: TableHandler.get, .refreshesCatalog,
@@ -156,6 +156,12 @@ enum Routes {
     Route(
       "POST", "/v1/views/{view}:reset", "resetView", async: QueryHandlers(.view).reset,
       .refreshesCatalog, on: .view, needs: .manageQueries),
+    Route(
+      "POST", "/v1/views/{view}:erase", "eraseRow", async: RowErasureHandlers.erase,
+      [.hasDryRun, .refreshesCatalog], on: .view, needs: .eraseStreams),
+    Route(
+      "GET", "/v1/views/{view}/erasures/{erasure}", "getViewErasure", RowErasureHandlers.get,
+      .refreshesCatalog, on: .view, needs: .inspectErasures),
     Route(
       "GET", "/v1/views/{view}/rows", "listRows", listRows,
       [.isBulk, .isCompressible, .servesWhileStopping, .servesOnAnyNode, .exports], on: .view,
