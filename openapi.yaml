@@ -4860,9 +4860,9 @@ paths:
                 type: object
                 required: [applied, warnings]
                 properties:
-                  applied: { description: The number of erasures that this request added to streams., type: integer, minimum: 0 }
+                  applied: { description: The number of erasures that this request added., type: integer, minimum: 0 }
                   warnings:
-                    description: "The remaining steps, such as those for tables, views and queries whose state can still have the keys."
+                    description: "The remaining steps, such as those for views and queries whose state can still have the keys."
                     type: array
                     items: { type: string }
         "400": { $ref: "#/components/responses/Problem" }
@@ -5853,10 +5853,13 @@ components:
       required: [type, name, incarnation, created_at, restore, id, requested_at, ends, hashes, checksum]
       additionalProperties: true
       properties:
-        type: { description: "The type of the resource, such as `stream`.", type: string }
+        type: { description: "The type of the resource: `stream`, `table`, `view` or `query`.", type: string }
         name: { description: The name of the resource., type: string }
         incarnation: { $ref: "#/components/schemas/UInt64" }
         created_at: { description: When the resource was created., type: string }
+        input_name: { description: "For an erasure in a state, the input stream, to which `restore` and `ends` refer.", type: string }
+        input_incarnation: { $ref: "#/components/schemas/UInt64" }
+        input_created_at: { description: When the input stream was created., type: string }
         restore: { description: The ID of the stream's latest restore before the erasure., type: [string, "null"] }
         id: { $ref: "#/components/schemas/UInt64" }
         requested_at: { description: When the erasure was requested., type: string }

@@ -108,6 +108,7 @@ final class Server: Sendable {
     HeapTrimmer(engine).start()
     gateway.setStarting(true)
     await queries.startAndMeasureStates()
+    await erasureList.waitForRetractions()
     http = try await Self.listen(configuration, for: gateway, descriptors, on: group, lanes)
     snapshots = try tier?.startSnapshots(of: engine, store.meta, configuration, logger: logger)
     gateway.attach(http)

@@ -87,7 +87,7 @@ struct RestoredErasures {
           + "before you let clients in."
       throw Failure(
         description:
-          "\(replay.excess) erasures exceed their stream's limit of pending keys. \(remedy)")
+          "\(replay.excess) erasures exceed their resource's limit of pending keys. \(remedy)")
     }
     var report = ErasureReport(warnings: (archived?.warnings ?? []) + replay.warnings)
     report.applied = replay.applied

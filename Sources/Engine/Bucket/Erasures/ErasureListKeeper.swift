@@ -42,6 +42,14 @@ package final class ErasureListKeeper: Sendable {
       """)
   }
 
+  /// Call this after the queries have started, and before the server listens.
+  package func waitForRetractions() async {
+    guard !engine.isClustered else { return }
+    let names = await engine.waitForReplayedRetractions().joined(separator: ", ")
+    guard !names.isEmpty else { return }
+    logger.warning("these resources serve erased keys until they have retracted them: \(names)")
+  }
+
   package func start() { Task.detached { await self.run() } }
 
   private func run() async {
@@ -58,15 +66,7 @@ package final class ErasureListKeeper: Sendable {
         }
       }
       let retry = Self.backoff.delay(afterFailures: max(1, failures))
-      await sleep(failures == 0 ? min(Self.interval, age) : retry)
-    }
-  }
-
-  /// The continuation is unchecked, because a lane that stops drops its timers.
-  private func sleep(_ delay: Duration) async {
-    guard !engine.hasStopped else { return }
-    await withUnsafeContinuation { (continuation: UnsafeContinuation<Void, Never>) in
-      _ = engine.lanes[0].schedule(after: delay) { continuation.resume() }
+      await engine.sleep(failures == 0 ? min(Self.interval, age) : retry)
     }
   }
 
@@ -103,7 +103,7 @@ package final class ErasureListKeeper: Sendable {
     for warning in archived.warnings + replay.warnings { logger.warning("\(warning)") }
     guard replay.excess == 0 else {
       throw CatalogError.limit(
-        "\(replay.excess) erasures must wait until their streams have fewer pending ones.")
+        "\(replay.excess) erasures must wait until their resources have fewer pending ones.")
     }
     needsReplay.store(false, ordering: .relaxed)
   }

@@ -32,38 +32,52 @@ package final class ErasureList: Sendable {
       guard case .success(let stream) = changed, let latest = stream.erasures?.pending.last else {
         return reply(changed)
       }
-      let erasure = ListedErasure(latest, of: stream)
-      // Unlike a conditional write, this one can use the reserve of a full disk.
-      meta.put(Self.bucket, erasure.key, erasure.encoded, if: .always, on: executor) {
-        [self] result in
-        if let error = result.failure {
-          let reason = "the erasure is stored, but is not in the erasure list yet: \(error)"
-          return reply(.failure(.failed(reason, applied: .maybe)))
-        }
-        settings.uploadErasure?(erasure.key) { _ in }
-        reply(changed)
+      record(ListedErasure(latest, of: stream), on: executor) { result in
+        reply(result.map { _ in stream })
       }
+    }
+  }
+
+  fileprivate func record(
+    _ erasure: ListedErasure, on executor: any Executor, reply: @escaping CatalogReply<Void>
+  ) {
+    // Unlike a conditional write, this one can use the reserve of a full disk.
+    meta.put(Self.bucket, erasure.key, erasure.encoded, if: .always, on: executor) {
+      [settings] result in
+      if let error = result.failure {
+        let reason = "the erasure is stored, but is not in the erasure list yet: \(error)"
+        return reply(.failure(.failed(reason, applied: .maybe)))
+      }
+      settings.uploadErasure?(erasure.key) { _ in }
+      reply(.success(()))
     }
   }
 
   /// Makes sure that the pending erasures of `stream` are in the list and in the bucket. They must not complete before
   /// that, because their hashes are then dropped. Replies on any thread with the reason for a failure, or with nil.
   func secure(
-    _ stream: Stream, from start: Int = 0, on executor: any Executor,
+    _ stream: Stream, on executor: any Executor, reply: @escaping @Sendable (String?) -> Void
+  ) {
+    let erasures = (stream.erasures?.pending ?? []).filter {
+      !$0.isReplayed
+        && !isSecured(ListedErasure.key(.stream, stream.name, id: $0.summary.id, keys: $0.keys))
+    }
+    secure(erasures.map { ListedErasure($0, of: stream) }[...], on: executor, reply: reply)
+  }
+
+  private func isSecured(_ key: String) -> Bool { secured.withLock { $0.contains(key) } }
+
+  fileprivate func secure(
+    _ erasures: ArraySlice<ListedErasure>, on executor: any Executor,
     reply: @escaping @Sendable (String?) -> Void
   ) {
-    let next = (stream.erasures?.pending ?? []).enumerated().dropFirst(start).first { _, erasure in
-      let key = ListedErasure.key(id: erasure.listedID, name: stream.name, keys: erasure.keys)
-      return !erasure.isReplayed && !secured.withLock { $0.contains(key) }
-    }
-    guard let next else { return reply(nil) }
-    let (erasure, following) = (ListedErasure(next.element, of: stream), next.offset + 1)
+    guard let erasure = erasures.first else { return reply(nil) }
     let uploaded: @Sendable (String?) -> Void = { [self] failure in
       if let failure {
         return reply("The erasure must be added to the list in the bucket: \(failure).")
       }
       secured.withLock { _ = $0.insert(erasure.key) }
-      secure(stream, from: following, on: executor, reply: reply)
+      secure(erasures.dropFirst(), on: executor, reply: reply)
     }
     put(erasure, on: executor) { [settings] error in
       if let error { return reply("The erasure must be added to the erasure list: \(error).") }
@@ -119,6 +133,39 @@ package final class ErasureList: Sendable {
 
 extension Engine {
   package var erasureList: ErasureList { attachments.value { ErasureList(meta, settings) } }
+
+  /// Lists a new erasure in the state of `query`, and starts its upload. Replies on any thread.
+  package func listErasure(
+    _ id: UInt64, in query: ContinuousQuery, on executor: any Executor,
+    reply: @escaping CatalogReply<Void>
+  ) {
+    let current = self.query(query.kind, named: query.name)
+    guard let erasure = current.flatMap({ listed(in: $0, ids: id...id).first }) else {
+      return reply(.success(()))
+    }
+    erasureList.record(erasure, on: executor, reply: reply)
+  }
+
+  /// Like `ErasureList.secure`, for the erasures up to `id` in the state of `query`.
+  package func secureErasures(
+    in query: ContinuousQuery, through id: UInt64, on executor: any Executor,
+    reply: @escaping @Sendable (String?) -> Void
+  ) {
+    erasureList.secure(listed(in: query, ids: 0...id)[...], on: executor, reply: reply)
+  }
+
+  private func listed(in query: ContinuousQuery, ids: ClosedRange<UInt64>) -> [ListedErasure] {
+    let pending = query.spec.erasures.pending.filter { ids.contains($0.id) && $0.listedID == nil }
+    return pending.compactMap { entry -> ListedErasure? in
+      let use = query.spec.inputs.first { $0.stream.incarnation == entry.input }?.stream
+      let input = use.flatMap { stream(of: $0) }
+      // Without its input, the entry would stand for the keys of rows.
+      guard input != nil || entry.input == nil else { return nil }
+      return ListedErasure(
+        ListedErasure.Kind(query.kind), ListedErasure.Identity(of: query.document), entry.summary,
+        keys: entry.keys, ends: entry.ends, in: input)
+    }
+  }
 
   /// Includes every erasure whose request has succeeded on any node, unless its entry has expired.
   package func exportErasures() async throws -> ExportedErasures {

@@ -1,4 +1,4 @@
-// Adds the listed erasures that a store lacks to its streams. See docs/decisions/056-erasure-list.md.
+// Adds the listed erasures that a store lacks to its streams, tables, views and queries.
 import Wire
 
 /// A running store, or the catalog of one that is being restored.
@@ -6,40 +6,47 @@ protocol ErasureTarget {
   func records(in bucket: String) async throws -> [MetaRecord]
   func stream(named name: String) throws -> StoredStream?
   func streams(prefix: String) throws -> [StoredStream]
-  /// The tables, views and queries whose state can be older than an applied erasure.
+  /// False if the tables, views and queries start without state.
+  var hasQueryState: Bool { get }
   func readers() throws -> [ErasureReplay.Reader]
   func tails(of stream: StoredStream) async throws -> [Offset]
   /// Returns the offset of the first record after `time`, or the tail. Returns nil if the records cannot be read here.
   func offset(after time: Timestamp, in stream: StoredStream, shard: Int) async throws -> Offset?
   /// Returns the result of `StreamErasures.adopt`, once the records are hidden.
   func add(_ erasures: [StreamErasures.Pending], to stream: StoredStream) async throws -> Int
+  /// Returns the result of `StateErasures.adopt`.
+  func add(_ erasures: [StateErasures.Entry], to reader: ErasureReplay.Reader) async throws -> Int
   func list(_ erasures: [ListedErasure]) async throws
 }
 
 /// The outcome of applying a list. Repeating a replay is harmless, even after a failure.
+/// - SeeAlso: docs/decisions/056-erasure-list.md
 package struct ErasureReplay: Sendable {
-  package struct Reader: Sendable {
-    package let kind: ContinuousQuery.Kind
-    package let name: String
-    let inputs: [String]
+  /// A table, view or query.
+  struct Reader: Sendable {
+    let kind: ContinuousQuery.Kind
+    let document: StoredQuery
 
-    init(_ kind: ContinuousQuery.Kind, _ name: String, _ spec: QuerySpec) {
-      (self.kind, self.name, inputs) = (kind, name, spec.inputs.map(\.stream.name))
-    }
+    var label: String { "\(kind.rawValue) \(document.name)" }
   }
 
   /// The prefix of the streams that a restore from the bucket creates for single shards of deleted streams.
   package static let recoveredPrefix = "recovered-"
 
-  /// The number of erasures that became pending in a stream.
+  /// The number of erasures that became pending.
   package private(set) var applied = 0
-  /// The number of erasures that exceed the limit of their stream, and were not applied.
+  /// The number of erasures that exceed the limit of their resource, and were not applied.
   package private(set) var excess = 0
-  /// The number of erasures that were applied only to the records that are known to precede them.
-  private var incomplete = 0
-  /// The erased keys may still be in the state of these resources.
-  package private(set) var readers: [Reader] = []
-  private var unsupported: Set<String> = []
+  /// The labels of the readers that still serve erased keys, until their next steps have retracted them.
+  var retracting: [String] = []
+  /// The keys of the erasures that were applied only to the records that are known to precede them.
+  private var incomplete: Set<String> = []
+  /// The keys of the erasures that must be applied again.
+  private var unfinished: Set<String> = []
+  /// The labels of the readers whose state can keep erased keys.
+  private var untouched: Set<String> = []
+  /// The erasures that became pending, by the incarnation of their stream.
+  private var hidden: [UInt64: [StreamErasures.Pending]] = [:]
 
   /// - Throws: `InvalidErasureList` before any change if `exported` belongs to another store.
   init(_ archived: [ListedErasure], _ exported: ExportedErasures?, to target: some ErasureTarget)
@@ -48,22 +55,21 @@ package struct ErasureReplay: Sendable {
     if let exported { try await Self.checkOrigin(of: exported, target) }
     var known = Set(try await target.records(in: ErasureList.bucket).map(\.key))
     let all = (archived + (exported?.erasures ?? [])).sorted { $0.id < $1.id }
-    var missing = all.filter { known.insert($0.key).inserted }
-    unsupported = Set(
-      missing.filter { $0.kind != .stream }.map { "\($0.kind.rawValue) \($0.name)" })
-    missing.removeAll { $0.kind != .stream }
-    var unfinished: Set<String> = []
-    var affected: Set<String> = []
-    for (stream, erasures) in try Self.streams(for: missing, in: target) {
-      let before = applied
-      unfinished.formUnion(try await apply(erasures, to: stream, target))
-      if applied > before { affected.insert(stream.name) }
+    let missing = all.filter { known.insert($0.key).inserted }
+    guard !missing.isEmpty else { return }
+    for (stream, erasures) in try Self.streams(
+      for: missing.filter { $0.kind == .stream }, in: target)
+    {
+      try await apply(erasures, to: stream, target)
     }
-    if !affected.isEmpty {
-      readers = try target.readers().filter { !affected.isDisjoint(with: $0.inputs) }
+    let inStates = Dictionary(grouping: missing.filter { $0.kind != .stream }, by: \.resource)
+    for reader in try target.readers() {
+      try await apply(
+        inStates[ListedErasure.Identity(of: reader.document)] ?? [], to: reader, target)
     }
-    // The erasures of streams that this store lacks are listed too, because an older backup may have those streams.
-    try await target.list(missing.filter { !unfinished.contains($0.key) })
+    // The erasures of resources that this store lacks are listed too, because an older backup may have those.
+    let skipped = unfinished.union(incomplete)
+    try await target.list(missing.filter { !skipped.contains($0.key) })
   }
 
   /// A backup of an earlier release has no list ID, so a stream that both have is proof too.
@@ -73,7 +79,8 @@ package struct ErasureReplay: Sendable {
     let own = ErasureList.id(in: try await target.records(in: ErasureList.idBucket))
     if own == nil ? list.erasures.isEmpty : own == list.listID { return }
     for erasure in list.erasures {
-      if let stream = try target.stream(named: erasure.name), erasure.wasMade(in: stream) { return }
+      let name = erasure.stream?.name ?? erasure.name
+      if let stream = try target.stream(named: name), erasure.wasMade(in: stream) { return }
     }
     throw InvalidErasureList(
       description: "the erasure list belongs to another store: its list_id differs, and none of "
@@ -98,34 +105,104 @@ package struct ErasureReplay: Sendable {
     for stream in try target.streams(prefix: recoveredPrefix) {
       // The shards of a stream have consecutive IDs.
       let ofShard = erasures.filter {
-        $0.name != stream.name && stream.incarnation &- $0.incarnation < UInt64($0.ends.count)
+        $0.name != stream.name
+          && stream.incarnation &- $0.resource.incarnation < UInt64($0.ends.count)
       }
       found.append((stream, ofShard))
     }
     return found.filter { !$0.1.isEmpty }
   }
 
-  /// Returns the keys of the erasures that must be applied again.
   private mutating func apply(
     _ erasures: [ListedErasure], to stream: StoredStream, _ target: some ErasureTarget
-  ) async throws -> [String] {
+  ) async throws {
     let tails = try await target.tails(of: stream)
-    var unfinished: [String] = []
-    var needed: [(key: String, pending: StreamErasures.Pending)] = []
+    var (keys, needed) = ([String](), [StreamErasures.Pending]())
     for erasure in erasures {
       let (ends, isExact) = try await Self.ends(of: erasure, in: stream, tails: tails, target)
-      if !isExact { unfinished.append(erasure.key) }
+      if !isExact { incomplete.insert(erasure.key) }
       guard ends.contains(where: { $0 > .zero }) else { continue }
-      let pending = StreamErasures.Pending(
-        listedID: erasure.id, requestedAt: erasure.requestedAt, keys: erasure.keys, ends: ends)
-      needed.append((erasure.key, pending))
+      keys.append(erasure.key)
+      needed.append(
+        StreamErasures.Pending(
+          listedID: erasure.id, requestedAt: erasure.requestedAt, keys: erasure.keys, ends: ends))
     }
-    incomplete += unfinished.count
-    guard !needed.isEmpty else { return unfinished }
-    let count = try await target.add(needed.map { $0.pending }, to: stream)
+    guard !needed.isEmpty else { return }
+    let count = try await target.add(needed, to: stream)
+    hidden[stream.incarnation, default: []] += needed.prefix(count)
     applied += count
     excess += needed.count - count
-    return unfinished + needed[count...].map { $0.key }
+    unfinished.formUnion(keys.dropFirst(count))
+  }
+
+  private mutating func apply(
+    _ erasures: [ListedErasure], to reader: Reader, _ target: some ErasureTarget
+  ) async throws {
+    guard target.hasQueryState else {
+      // A view is computed again from inputs that still have the records of an erased row.
+      if erasures.contains(where: { $0.stream == nil }) { untouched.insert(reader.label) }
+      return
+    }
+    var (keys, needed) = ([String](), [StateErasures.Entry]())
+    for erasure in erasures {
+      var (input, ends) = (UInt64?.none, [Offset]())
+      if let name = erasure.stream?.name {
+        guard let stream = try target.stream(named: name), erasure.wasMade(in: stream) else {
+          continue
+        }
+        let tails = try await target.tails(of: stream)
+        let found = try await Self.ends(of: erasure, in: stream, tails: tails, target)
+        if !found.isExact { incomplete.insert(erasure.key) }
+        guard found.ends.contains(where: { $0 > .zero }) else { continue }
+        (input, ends) = (stream.incarnation, found.ends)
+      }
+      keys.append(erasure.key)
+      needed.append(
+        StateErasures.Entry(
+          listedID: erasure.id, requestedAt: erasure.requestedAt, keys: erasure.keys, input: input,
+          ends: ends))
+    }
+    let lacking = uncovered(in: reader, by: needed)
+    // A key can be erased from a table only if it has no row, but the record that deleted the row may be lost.
+    if reader.kind == .table {
+      keys += lacking.map {
+        ListedErasure.key(.stream, reader.document.name, id: $0.id, keys: $0.keys)
+      }
+    } else if !lacking.isEmpty {
+      untouched.insert(reader.label)
+    }
+    let all = reader.kind == .table ? needed + lacking : needed
+    guard !all.isEmpty else { return }
+    let count = try await target.add(all, to: reader)
+    applied += min(count, needed.count)
+    excess += all.count - count
+    unfinished.formUnion(keys.dropFirst(count))
+  }
+
+  /// Returns the replayed erasures of the reader's inputs that `entries` do not repeat in its state.
+  private func uncovered(in reader: Reader, by entries: [StateErasures.Entry])
+    -> [StateErasures.Entry]
+  {
+    var entriesByHash: [UInt64: [StateErasures.Entry]] = [:]
+    for entry in entries {
+      for key in entry.keys { entriesByHash[key.hash, default: []].append(entry) }
+    }
+    var lacking: [StateErasures.Entry] = []
+    for input in Set(reader.document.spec.inputs.map(\.stream.incarnation)).sorted() {
+      for erasure in hidden[input] ?? [] {
+        let isCovered = erasure.keys.allSatisfy { key in
+          (entriesByHash[key.hash] ?? []).contains { entry in
+            entry.input == input && zip(entry.ends, erasure.ends).allSatisfy { $0 >= $1 }
+          }
+        }
+        guard !isCovered else { continue }
+        lacking.append(
+          StateErasures.Entry(
+            listedID: erasure.listedID, requestedAt: erasure.summary.requestedAt,
+            keys: erasure.keys, input: input, ends: erasure.ends))
+      }
+    }
+    return lacking
   }
 
   /// The erasure's own ends are valid for the records that `stream` shares with the store that made the erasure. A
@@ -157,19 +234,25 @@ package struct ErasureReplay: Sendable {
   /// The steps that remain for the operator, except for `excess`.
   package var warnings: [String] {
     var warnings: [String] = []
-    let names = Set(readers.map { "\($0.kind.rawValue) \($0.name)" }).union(unsupported).sorted()
-    if !names.isEmpty {
+    if !untouched.isEmpty {
       warnings.append(
         """
         Erased keys can still be in the state of these resources, which can also serve them: \
-        \(names.joined(separator: ", ")). Repeat the erasures of their input streams with \
-        `millrace streams erase --cascade`.
+        \(untouched.sorted().joined(separator: ", ")). Repeat the erasures of their input streams \
+        with `millrace streams erase --cascade`, and those of single rows.
         """)
     }
-    if incomplete > 0 {
+    if !retracting.isEmpty {
       warnings.append(
         """
-        \(incomplete) erasures are applied only in part, because they depend on the times of \
+        These resources serve erased keys until they have retracted them, which they do before any \
+        other work: \(retracting.joined(separator: ", ")).
+        """)
+    }
+    if !incomplete.isEmpty {
+      warnings.append(
+        """
+        \(incomplete.count) erasures are applied only in part, because they depend on the times of \
         records in the bucket. The server completes them from the bucket's list when it starts. \
         For an exported list, run `millrace erasures apply FILE` before you let clients in.
         """)

@@ -4,29 +4,37 @@ import Wire
 
 /// An erasure with everything that is needed to repeat it in a restored store. It has hashes in place of the keys.
 package struct ListedErasure: Sendable {
-  package enum Kind: String, Sendable { case stream, table, view, query }
+  enum Kind: String, Sendable { case stream, table, view, query }
+
+  /// Tells a resource from all others with its name, even those of other stores.
+  struct Identity: Hashable, Sendable {
+    var name: String
+    var incarnation: UInt64
+    var createdAt: Timestamp
+  }
 
   private static let digestBytes = 32
 
-  package let kind: Kind
-  package let name: String
-  let incarnation: UInt64
-  let createdAt: Timestamp
-  /// The latest restore of the stream before the erasure. `ends` refers to the offsets after that restore.
+  let kind: Kind
+  let resource: Identity
+  /// The stream that `ends` refers to: the resource itself, or its input. Nil for the keys of a view's rows.
+  let stream: Identity?
+  /// The latest restore of `stream` before the erasure. `ends` refers to the offsets after that restore.
   let restoreID: UInt64?
   let id: UInt64
   let requestedAt: Timestamp
   let keys: [ErasedKey]
   let ends: [Offset]
   /// Includes the members of later releases.
-  package let value: JSONValue
+  let value: JSONValue
 
+  var name: String { resource.name }
   /// Identifies the erasure in the catalog and in the bucket. Applying it to a restored store does not change this key.
-  package var key: String { Self.key(id: id, name: name, keys: keys) }
+  package var key: String { Self.key(kind, name, id: id, keys: keys) }
   package var encoded: [UInt8] { Array(value.text().utf8) }
 
-  static func key(id: UInt64, name: String, keys: [ErasedKey]) -> String {
-    let bytes = Array(name.utf8) + (keys.first?.digest ?? [])
+  static func key(_ kind: Kind, _ name: String, id: UInt64, keys: [ErasedKey]) -> String {
+    let bytes = Array("\(kind.rawValue)/\(name)".utf8) + (keys.first?.digest ?? [])
     return "\(id)-\(String(bytes.withUnsafeBytes { KeyHash.xxh64($0) }, radix: 16))"
   }
 
@@ -36,41 +44,45 @@ package struct ListedErasure: Sendable {
   }
 
   init(_ erasure: StreamErasures.Pending, of stream: Stream) {
-    (kind, name, incarnation) = (.stream, stream.name, stream.incarnation)
-    (createdAt, restoreID) = (stream.createdAt, stream.restores.latestID)
-    (id, requestedAt) = (erasure.listedID, erasure.summary.requestedAt)
-    (keys, ends) = (erasure.keys, erasure.ends)
+    self.init(
+      .stream, Identity(stream), erasure.summary, keys: erasure.keys, ends: erasure.ends, in: stream
+    )
+  }
+
+  init(
+    _ kind: Kind, _ resource: Identity, _ summary: ErasureSummary, keys: [ErasedKey],
+    ends: [Offset], in stream: Stream?
+  ) {
+    (self.kind, self.resource) = (kind, resource)
+    (self.stream, restoreID) = (stream.map { Identity($0) }, stream?.restores.latestID)
+    (id, requestedAt) = (summary.id, summary.requestedAt)
+    (self.keys, self.ends) = (keys, ends)
     var hashes = ByteBuffer()
-    for key in erasure.keys {
+    for key in keys {
       hashes.writeInteger(key.hash, endianness: .little)
       hashes.writeBytes(key.digest)
     }
-    let restore: JSONValue = stream.restores.latestID.map { .string(String($0)) } ?? .null
+    let restore: JSONValue = (stream?.restores.latestID).map { .string(String($0)) } ?? .null
     var members: JSONObject = [
-      "type": .string(Kind.stream.rawValue), "name": .string(stream.name),
-      "incarnation": .string(String(stream.incarnation)), "created_at": .time(stream.createdAt),
-      "restore": restore, "id": .string(String(erasure.listedID)),
-      "requested_at": .time(erasure.summary.requestedAt),
-      "ends": .texts(erasure.ends.map(\.description)),
+      "type": .string(kind.rawValue), "restore": restore, "id": .string(String(summary.id)),
+      "requested_at": .time(summary.requestedAt), "ends": .texts(ends.map(\.description)),
       "hashes": .string(hashes.withUnsafeReadableBytes { Base64.encode($0) }),
     ]
+    resource.store(in: &members, prefix: "")
+    if kind != .stream, let stream { Identity(stream).store(in: &members, prefix: "input_") }
     let checksum = Self.checksum(of: members)
     members["checksum"] = .string(checksum)
     value = .object(members)
   }
 
   /// Returns nil if the value is corrupt.
-  package init?(_ value: JSONValue) {
-    func number(_ value: JSONValue?) -> UInt64? {
-      value?.asString.flatMap { Int64($0) }.flatMap { UInt64(exactly: $0) }
-    }
+  init?(_ value: JSONValue) {
     guard let members = value.asObject, members["checksum"]?.asString == Self.checksum(of: members),
       let kind = members["type"]?.asString.flatMap({ Kind(rawValue: $0) }),
-      let name = members["name"]?.asString, let incarnation = number(members["incarnation"]),
-      let createdAt = members["created_at"]?.asString.flatMap({ RFC3339.parse($0) }),
+      let resource = Identity(in: members, prefix: ""),
       let requestedAt = members["requested_at"]?.asString.flatMap({ RFC3339.parse($0) }),
-      let id = number(members["id"]), id > 0, id < 1 << 48,
-      let ends = members["ends"]?.asArray?.compactMap({ number($0) }),
+      let id = members["id"]?.decimal, id > 0, id < 1 << 48,
+      let ends = members["ends"]?.asArray?.compactMap({ $0.decimal }),
       ends.count == members["ends"]?.asArray?.count,
       let bytes = members["hashes"]?.asString.flatMap({ Base64.decode($0) })
     else { return nil }
@@ -82,9 +94,9 @@ package struct ListedErasure: Sendable {
       else { return nil }
       keys.append(ErasedKey(hash: hash, salt: StreamErasures.salt(of: id), digest: digest))
     } while hashes.readableBytes > 0
-    (self.kind, self.name, self.incarnation) = (kind, name, incarnation)
-    (self.createdAt, restoreID) = (createdAt, number(members["restore"]))
-    (self.id, self.requestedAt) = (id, requestedAt)
+    (self.kind, self.resource) = (kind, resource)
+    stream = kind == .stream ? resource : Identity(in: members, prefix: "input_")
+    (restoreID, self.id, self.requestedAt) = (members["restore"]?.decimal, id, requestedAt)
     (self.keys, self.ends) = (keys, ends.map { Offset($0) })
     self.value = value
   }
@@ -101,10 +113,50 @@ package struct ListedErasure: Sendable {
     return String(Array(text.utf8).withUnsafeBytes { CRC32C.checksum($0) }, radix: 16)
   }
 
-  /// Whether the erasure was made in this very stream, and not in another one with its name.
-  func wasMade(in stream: StoredStream) -> Bool {
-    stream.name == name && stream.incarnation == incarnation && stream.createdAt == createdAt
-      && stream.shards.count == ends.count
+  /// Whether `ends` refers to this very stream, and not to another one with its name.
+  func wasMade(in other: StoredStream) -> Bool {
+    stream == Identity(name: other.name, incarnation: other.incarnation, createdAt: other.createdAt)
+      && other.shards.count == ends.count
+  }
+}
+
+extension ListedErasure.Kind {
+  init(_ kind: ContinuousQuery.Kind) {
+    switch kind {
+    case .query: self = .query
+    case .view: self = .view
+    case .table: self = .table
+    }
+  }
+}
+
+extension ListedErasure.Identity {
+  fileprivate init(_ stream: Stream) {
+    self.init(name: stream.name, incarnation: stream.incarnation, createdAt: stream.createdAt)
+  }
+
+  init(of query: StoredQuery) {
+    self.init(name: query.name, incarnation: query.incarnation, createdAt: query.createdAt)
+  }
+
+  fileprivate init?(in members: JSONObject, prefix: String) {
+    guard let name = members[prefix + "name"]?.asString,
+      let incarnation = members[prefix + "incarnation"]?.decimal,
+      let createdAt = members[prefix + "created_at"]?.asString.flatMap({ RFC3339.parse($0) })
+    else { return nil }
+    self.init(name: name, incarnation: incarnation, createdAt: createdAt)
+  }
+
+  fileprivate func store(in members: inout JSONObject, prefix: String) {
+    members[prefix + "name"] = .string(name)
+    members[prefix + "incarnation"] = .string(String(incarnation))
+    members[prefix + "created_at"] = JSONValue.time(createdAt)
+  }
+}
+
+extension JSONValue {
+  fileprivate var decimal: UInt64? {
+    asString.flatMap { Int64($0) }.flatMap { UInt64(exactly: $0) }
   }
 }
 

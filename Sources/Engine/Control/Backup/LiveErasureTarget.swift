@@ -10,6 +10,34 @@ extension Engine {
     try await catchUpIfClustered()
     return try await ErasureReplay(archived, exported, to: LiveErasureTarget(engine: self))
   }
+
+  /// Like `replayErasures`, but also waits for the tables, views and queries, which must be running.
+  package func applyErasures(_ exported: ExportedErasures) async throws -> ErasureReplay {
+    var replay = try await replayErasures(exported: exported)
+    replay.retracting = await waitForReplayedRetractions()
+    return replay
+  }
+
+  /// Waits up to 30 seconds for the retractions of replayed erasures. Returns the resources that have not finished.
+  package func waitForReplayedRetractions() async -> [String] {
+    let deadline = services.time.monotonic + Duration.seconds(30)
+    while true {
+      let waiting = allQueries.filter { query in
+        query.spec.erasures.pending.contains { $0.listedID != nil && !$0.isApplied }
+      }
+      guard !waiting.isEmpty, !hasStopped, services.time.monotonic < deadline else {
+        return waiting.map { "\($0.kind.rawValue) \($0.name)" }
+      }
+      await sleep(.milliseconds(20))
+    }
+  }
+
+  /// Never returns if the first lane stops meanwhile, which is why the continuation is unchecked.
+  package func sleep(_ delay: Duration) async {
+    await withUnsafeContinuation { (continuation: UnsafeContinuation<Void, Never>) in
+      _ = lanes[0].schedule(after: delay) { continuation.resume() }
+    }
+  }
 }
 
 private struct LiveErasureTarget: ErasureTarget {
@@ -17,6 +45,7 @@ private struct LiveErasureTarget: ErasureTarget {
   private static let writesAtOnce = 64
 
   let engine: Engine
+  var hasQueryState: Bool { true }
   private var executor: any Executor { engine.lanes[0] }
 
   func records(in bucket: String) async throws -> [MetaRecord] {
@@ -30,7 +59,7 @@ private struct LiveErasureTarget: ErasureTarget {
   }
 
   func readers() -> [ErasureReplay.Reader] {
-    engine.allQueries.map { ErasureReplay.Reader($0.kind, $0.name, $0.spec) }
+    engine.allQueries.map { ErasureReplay.Reader(kind: $0.kind, document: $0.document) }
   }
 
   private func live(_ stream: StoredStream) throws -> Stream {
@@ -74,6 +103,20 @@ private struct LiveErasureTarget: ErasureTarget {
       ErasureConfirmation(engine, on: executor).request(for: changed, reply: $0)
     }
     try confirmed.get()
+    return count.value.load(ordering: .acquiring)
+  }
+
+  func add(_ erasures: [StateErasures.Entry], to reader: ErasureReplay.Reader) async throws -> Int {
+    guard let query = engine.query(reader.kind, named: reader.document.name),
+      query.incarnation == reader.document.incarnation
+    else { throw CatalogError.failed("the \(reader.label) was deleted", applied: .maybe) }
+    let (isCluster, count) = (engine.isClustered, AdoptedCount())
+    let result: Result<Void, CatalogError> = await wait { reply in
+      engine.changeErasures(in: query, on: executor, reply: reply) { stored in
+        count.value.store(stored.adopt(erasures, isCluster: isCluster), ordering: .releasing)
+      }
+    }
+    try result.get()
     return count.value.load(ordering: .acquiring)
   }
 

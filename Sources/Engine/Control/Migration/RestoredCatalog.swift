@@ -68,7 +68,7 @@ package final class RestoredCatalog {
     defer { thread.stop() }
     let meta = try SQLiteMeta(path: "\(directory)/catalog.db", on: thread)
     var failure: MetaError?
-    for bucket in [Feature.bucket, StoredStream.bucket, ErasureList.bucket] {
+    for bucket in [Feature.bucket, StoredStream.bucket, StoredQuery.bucket, ErasureList.bucket] {
       guard failure == nil, let values = changes[bucket], !values.isEmpty else { continue }
       let errors: [MetaError?] = await withCheckedContinuation { continuation in
         // Writes that are queued by one job share a transaction.
@@ -103,15 +103,15 @@ extension RestoredCatalog: ErasureTarget {
   }
 
   func readers() throws -> [ErasureReplay.Reader] {
-    guard hasQueryState else { return [] }
     var readers: [ErasureReplay.Reader] = []
-    for stream in try streams(prefix: "") {
-      if let table = stream.table { readers.append(.init(.table, stream.name, table.spec)) }
-      if let view = stream.view { readers.append(.init(.view, stream.name, view.spec)) }
+    for name in streamValues.keys {
+      let stream = try self.stream(named: name)
+      if let table = stream?.table { readers.append(.init(kind: .table, document: table)) }
+      if let view = stream?.view { readers.append(.init(kind: .view, document: view)) }
     }
     for record in records(in: StoredQuery.bucket) {
       let query = try StoredQuery(name: record.key, decoding: record.value)
-      readers.append(.init(.query, query.name, query.spec))
+      readers.append(.init(kind: .query, document: query))
     }
     return readers
   }
@@ -127,12 +127,29 @@ extension RestoredCatalog: ErasureTarget {
     var stored = changed.erasures ?? StreamErasures()
     let count = stored.adopt(erasures, isCluster: isForCluster)
     changed.erasures = stored
-    streamValues[stream.name] = changed.encoded
-    changes[StoredStream.bucket, default: [:]][stream.name] = changed.encoded
-    for feature in changed.features.subtracting(stream.features) {
-      changes[Feature.bucket, default: [:]][feature.key] = Feature.markerValue
+    store(changed)
+    return count
+  }
+
+  func add(_ erasures: [StateErasures.Entry], to reader: ErasureReplay.Reader) throws -> Int {
+    var query = reader.document
+    let count = query.spec.erasures.adopt(erasures, isCluster: isForCluster)
+    if reader.kind == .query {
+      store(query)
+    } else if var stream = try self.stream(named: query.name) {
+      if reader.kind == .view { stream.view = query } else { stream.table = query }
+      store(stream)
     }
     return count
+  }
+
+  private func store<Document: DirectoryDocument>(_ document: Document) {
+    let value = document.encoded
+    changes[Document.bucket, default: [:]][document.name] = value
+    if document is StoredStream { streamValues[document.name] = value }
+    for feature in document.features {
+      changes[Feature.bucket, default: [:]][feature.key] = Feature.markerValue
+    }
   }
 
   func list(_ erasures: [ListedErasure]) {

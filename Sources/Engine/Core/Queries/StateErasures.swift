@@ -30,6 +30,9 @@ package struct StateErasures: Sendable, Equatable {
     /// Set once no read returns the data: the latest erasure of a view's own stream at that time, or 0.
     package var streamErasure: UInt64?
 
+    /// The ID that the keys are salted with, if the erasure comes from an erasure list.
+    package var listedID: UInt64?
+
     package var id: UInt64 { summary.id }
     package var isApplied: Bool { streamErasure != nil }
   }
@@ -90,6 +93,24 @@ package struct StateErasures: Sendable, Equatable {
     return id
   }
 
+  /// Like `StreamErasures.adopt`.
+  package mutating func adopt(_ erasures: [Entry], isCluster: Bool) -> Int {
+    var bytes = value.text().utf8.count + 100 * pending.count
+    let earlier = Dictionary(grouping: pending, by: \.listedID)
+    for (index, erasure) in erasures.enumerated() {
+      let isPending = earlier[erasure.listedID]?.contains {
+        $0.keys == erasure.keys && $0.input == erasure.input && $0.ends == erasure.ends
+      }
+      if isPending == true { continue }
+      var added = erasure
+      added.summary.id = max(erasure.id, ((pending.last ?? recent.last)?.id ?? 0) + 1)
+      bytes += Self.encode(added).text().utf8.count + 100
+      guard bytes <= Self.storedBytesMax * (isCluster ? 1 : 32) else { return index }
+      pending.append(added)
+    }
+    return erasures.count
+  }
+
   package mutating func update(_ id: UInt64, by change: (inout Entry) -> Void) {
     if let index = pending.firstIndex(where: { $0.id == id }) { change(&pending[index]) }
   }
@@ -109,6 +130,15 @@ package struct StateErasures: Sendable, Equatable {
   private static func hashed(_ keys: [[UInt8]], for id: UInt64) -> [ErasedKey] {
     let salt = Self.salt(of: id)
     return keys.map { ErasedKey($0, salt: salt) }
+  }
+}
+
+extension StateErasures.Entry {
+  package init(
+    listedID id: UInt64, requestedAt: Timestamp, keys: [ErasedKey], input: UInt64?, ends: [Offset]
+  ) {
+    let summary = ErasureSummary(id: id, requestedAt: requestedAt, keyCount: keys.count)
+    self.init(summary: summary, keys: keys, input: input, ends: ends, listedID: id)
   }
 }
 
@@ -172,6 +202,7 @@ extension StateErasures {
       "ends": .array(entry.ends.map { JSONValue(unsigned: $0.rawValue) }),
       "origins": .array(entry.origins.map(\.value)),
     ]
+    if let id = entry.listedID { members["listed_id"] = JSONValue(unsigned: id) }
     if let input = entry.input { members["input"] = JSONValue(unsigned: input) }
     if let retraction = entry.retraction { members["retraction"] = retraction.value }
     if let id = entry.streamErasure { members["stream_erasure"] = JSONValue(unsigned: id) }
@@ -191,7 +222,8 @@ extension StateErasures {
         id: id, requestedAt: Timestamp(milliseconds: time), keyCount: Int(count),
         completedAt: value["completed_at"]?.asInteger.map { Timestamp(milliseconds: $0) }))
     var rest = ByteBuffer(bytes: bytes)
-    let salt = Self.salt(of: id)
+    entry.listedID = value["listed_id"]?.unsigned
+    let salt = Self.salt(of: entry.listedID ?? id)
     while rest.readableBytes > 0 {
       guard let hash = rest.readInteger(endianness: .little, as: UInt64.self),
         let digest = rest.readBytes(length: digestBytes)

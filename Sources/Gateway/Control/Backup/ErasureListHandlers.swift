@@ -15,11 +15,11 @@ enum ErasureListHandlers {
     _ = try request.query([])
     let engine = request.engine
     let list = try await request.document { body throws(Problem) in try parse(body) }
-    let replay = try await run(request) { try await engine.replayErasures(exported: list) }
+    let replay = try await run(request) { try await engine.applyErasures(list) }
     guard replay.excess == 0 else {
       let reason = """
-        \(replay.applied) erasures were applied, but \(replay.excess) exceed their stream's limit \
-        of pending keys. Send the list again when the pending erasures are done.
+        \(replay.applied) erasures were applied, but \(replay.excess) exceed their resource's \
+        limit of pending keys. Send the list again when the pending erasures are done.
         """
       let details = ([reason] + replay.warnings).joined(separator: " ")
       throw Problem(CatalogError.limit(details), of: .stream)

@@ -101,7 +101,11 @@ extension Queries {
         awaitApplied(id, in: query, until: deadline, polls: 1, on: executor, reply: reply)
       }
     }
-    engine.changeErasures(in: query, on: executor, reply: stored) {
+    let listed: CatalogReply<Void> = { [engine] result in
+      guard result.failure == nil else { return stored(result) }
+      engine.listErasure(assigned.value.withLock { $0 }, in: query, on: executor, reply: stored)
+    }
+    engine.changeErasures(in: query, on: executor, reply: listed) {
       erasures throws(CatalogError) in
       let id = try erasures.add(keys, input: input, ends: ends, origin: origin, now: clock.now)
       assigned.value.withLock { $0 = id }

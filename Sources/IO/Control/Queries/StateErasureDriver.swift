@@ -78,7 +78,11 @@ final class StateErasureDriver {
     }
     if let id = done.last?.id {
       let now = queries.services.clock.now
-      return store(in: query) { $0.complete(through: id, now: now) }
+      let secured = resume { (driver, obstacle: String?) in
+        guard obstacle == nil else { return driver.wait(for: obstacle, in: query) }
+        driver.store(in: query) { $0.complete(through: id, now: now) }
+      }
+      return queries.engine.secureErasures(in: query, through: id, on: executor, reply: secured)
     }
     guard let journal = progress.journal,
       runner.query.spec.erasures.sweptThrough == erasures.sweptThrough

@@ -1,0 +1,88 @@
+"""A restore repeats the later erasures in the state of tables, views and queries, and keeps their other rows."""
+
+import pytest
+
+from support.backups import take
+from support.bucket_restore import erase
+from support.data_files import data, tool
+from support.erased_stream import AT_ONCE, file_contents
+from support.polling import until
+from support.query_api import append, change, create, rows, wait_for, wait_for_records
+
+LIST = "/v1/erasure-list"
+
+
+def restored(fresh, server, directory, is_at_once, *, before_apply=lambda server: None):
+    """Restores the backup, and applies the server's list. Returns the new server and the output of the command."""
+    assert tool("erasures", "export", directory / "list.json", "--url", server.url).returncode == 0
+    server = fresh(*AT_ONCE)
+    flags = ["--erasure-list", directory / "list.json"] if is_at_once else []
+    done = tool("restore", directory / "backup.tar", "--data", data(server), *flags)
+    assert done.returncode == 0, done
+    server.start()
+    if not is_at_once:
+        before_apply(server)
+        done = tool("erasures", "apply", directory / "list.json", "--url", server.url)
+        assert done.returncode == 0, done
+    return server, done.stdout + done.stderr
+
+
+def stored_rows(server, view):
+    """Does not wait for the view to catch up."""
+    return {item["key"]: item["value"] for item in server.get(f"/v1/views/{view}/rows").json["items"]}
+
+
+def wait_until_gone(server, text):
+    until(lambda: not [name for name, content in file_contents(data(server)) if text in content])
+
+
+@pytest.mark.parametrize("is_at_once", [True, False])
+def test_erased_rows_of_a_table_and_a_view_do_not_come_back(fresh, tmp_path, is_at_once):
+    server = fresh().start()
+    server.create("users", {"table": True})
+    server.create("events")
+    create(server, "views", "counts", "SELECT count(*) AS n FROM events GROUP BY mail")
+    change(server, "users", [("ada", {"city": "secret-city"}), ("bob", {"city": "Rome"})])
+    append(server, "events", [{"mail": mail} for mail in ("ada", "bob", "eve")])
+    assert len(rows(server, "counts")) == 3
+    wait_for(server, "/v1/streams/users/table", lambda table: table["rows"] in (2, "2"))
+    take(server, tmp_path / "backup.tar")
+    change(server, "users", [("ada", None)])
+    erase(server, "users", "ada")
+    assert server.request("POST", "/v1/views/counts:erase", {"key": "ada"}).status == 200
+    expected = {"bob": {"n": 1}, "eve": {"n": 1}}
+
+    def erase_another_row(server):
+        assert server.request("POST", "/v1/views/counts:erase", {"key": "eve"}).status == 200
+        del expected["eve"]
+
+    server, output = restored(fresh, server, tmp_path, is_at_once, before_apply=erase_another_row)
+    assert "arning: Erased keys" not in output and stored_rows(server, "counts") == expected
+    assert [item["key"] for item in server.get("/v1/views/users/rows").json["items"]] == ["bob"]
+    server.kill()
+    assert rows(server.start(), "counts") == expected
+    wait_until_gone(server, b"secret-city")
+
+
+@pytest.mark.parametrize("is_at_once", [True, False])
+def test_a_cascade_is_repeated_and_later_records_of_its_key_are_kept(fresh, tmp_path, is_at_once):
+    server = fresh().start()
+    server.create("events", {"shards": 2})
+    create(server, "views", "latest", "SELECT count(*) AS n, max(tag) AS tag FROM events GROUP BY _key")
+    create(server, "queries", "copy", "SELECT k, tag FROM events", into="out", key="k")
+    append(server, "events", [{"k": "ada", "tag": "secret-tag"}, {"k": "bob", "tag": "b"}], key="k")
+    assert len(rows(server, "latest")) == 2
+    wait_for_records(server, "out", 2)
+    take(server, tmp_path / "backup.tar")
+    assert server.request("POST", "/v1/streams/events:erase", {"key": "ada", "cascade": True}).status == 200
+    assert {"stream", "view", "query"} <= {entry["type"] for entry in server.get(LIST).json["erasures"]}
+    expected = {"bob": {"n": 1, "tag": "b"}}
+
+    def append_again(server):
+        append(server, "events", [{"k": "ada", "tag": "a"}], key="k")
+        assert rows(server, "latest")["ada"]["n"] == 2
+        expected["ada"] = {"n": 1, "tag": "a"}
+
+    server, output = restored(fresh, server, tmp_path, is_at_once, before_apply=append_again)
+    assert "--cascade" not in output and stored_rows(server, "latest") == expected
+    wait_until_gone(server, b"secret-tag")
