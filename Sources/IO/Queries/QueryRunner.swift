@@ -44,6 +44,8 @@ package final class QueryRunner {
   private var retractionFailure: QueryFailure?
   /// See `QueryRun.compactsPast`.
   private var compactsPast: Offset?
+  /// What the last failed run had committed, so that an erasure can finish while a quota keeps the query stopped.
+  private var endedJournal: ErasureProgress.Journal?
   private var wakeErasureDriver: (() -> Void)?
 
   private var engine: Engine { services.engine }
@@ -103,9 +105,9 @@ package final class QueryRunner {
     guard isReset || isChanged else {
       if hasNewFile { standby.take()?.close() }
       // An erasure does not wait for the next retry.
-      if hasNewFile
-        || run == nil && now.spec.erasures.pending.last?.id ?? 0 > erasures.pending.last?.id ?? 0
-      {
+      let pending = now.spec.erasures.pending
+      let mustRetract = pending != erasures.pending && pending.contains { $0.retraction == nil }
+      if hasNewFile || run == nil && mustRetract {
         if let run { skip = run.skip }
         return start()
       }
@@ -170,6 +172,7 @@ package final class QueryRunner {
 
   private func ended(_ reason: QueryFailure) {
     let committed = run?.committed
+    endedJournal = reason.isSuperseded ? nil : run?.erasureJournal ?? endedJournal
     let couldBeSmaller = run.map { $0.stepBytes > services.tuning.smallStepBytes } ?? false
     if let run { skip = run.skip }
     endRun()
@@ -232,14 +235,16 @@ package final class QueryRunner {
   package var erasureProgress: ErasureProgress {
     let journal = run?.erasureJournal
     var obstacle = retractionFailure.map { "The retraction has failed. \($0.redactedMessage)" }
-    if journal == nil, let reason = setback ?? (run == nil ? failure : nil) {
+    if journal == nil, let reason = setback ?? (run == nil ? failure : nil),
+      reason.exceededQuota == nil
+    {
       obstacle = obstacle ?? "The state cannot be changed. \(reason.redactedMessage)"
     } else if run?.isErasurePostponed == true {
       obstacle =
         "A transaction, snapshot or window is partly published, and the erasure follows its end."
         + (isStepping ? "" : " Resume the \(query.kind.rawValue).")
     }
-    return ErasureProgress(journal: journal, obstacle: obstacle)
+    return ErasureProgress(journal: journal ?? endedJournal, obstacle: obstacle)
   }
 
   /// Restates the state until recovery no longer needs the journal up to `offset`.

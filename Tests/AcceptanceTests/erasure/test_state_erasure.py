@@ -250,6 +250,23 @@ def test_a_failed_view_erases_a_row_and_a_later_record_starts_it_again(fresh):
     assert rows(server, "v") == {'"7"': {"n": 1}, "bob": {"n": 1}}
 
 
+def test_a_query_at_its_quota_finishes_an_erasure(fresh):
+    server = fresh(*AT_ONCE).start()
+    server.create("events")
+    server.create("users")
+    server.create("out", {"limits": {"stored_bytes": "100"}})
+    change(server, "users", [("once-1.", {"tag": "tag-1."}), ("bob", {"tag": "tag-2."})])
+    create(server, "queries", "q", "SELECT u.tag FROM events e JOIN users u ON u._key = e.who", into="out",
+           join={"users": {"latest": True}})
+    wait_for(server, "/v1/queries/q", lambda status: status["state_rows"] == "2")
+    append(server, "events", [{"who": "bob"}] * 50)
+    wait_for(server, "/v1/queries/q", lambda status: status["state"] == "failed")
+    wait_done(server, "/v1/streams/users", erase(server, "/v1/streams/users", {"key": "once-1.", "cascade": True}))
+    assert traces(server, {"once-1.", "tag-1."}) == {}
+    assert server.request("PATCH", "/v1/streams/out", {"limits": {"stored_bytes": None}}).status == 200
+    assert [record["value"] for record in wait_for_records(server, "out", 50)] == [{"tag": "tag-2."}] * 50
+
+
 def test_a_row_that_would_be_computed_again_names_the_input_to_erase(server, name):
     server.create(name, {"table": True})
     create(server, "views", f"{name}.v", f'SELECT count(*) AS n FROM "{name}" GROUP BY mail')

@@ -20,7 +20,7 @@ package struct ErasureProgress: Sendable {
     package var obsoleteBefore: Offset
   }
 
-  /// Nil while no run has loaded the current state file.
+  /// Nil while no run has recovered the journal.
   package var journal: Journal?
   /// A sentence that says why the runner cannot continue with the erasures. It quotes no record.
   package var obstacle: String?
