@@ -33,7 +33,7 @@ def stored_rows(server, view):
 
 
 def wait_until_gone(server, text):
-    until(lambda: not [name for name, content in file_contents(data(server)) if text in content])
+    until(lambda: not [name for name, content in file_contents(data(server)) if text in content], interval=0.5)
 
 
 @pytest.mark.parametrize("is_at_once", [True, False])
@@ -69,7 +69,7 @@ def test_a_cascade_is_repeated_and_later_records_of_its_key_are_kept(fresh, tmp_
     server = fresh().start()
     server.create("events", {"shards": 2})
     create(server, "views", "latest", "SELECT count(*) AS n, max(tag) AS tag FROM events GROUP BY _key")
-    create(server, "queries", "copy", "SELECT k, tag FROM events", into="out", key="k")
+    create(server, "queries", "copy", "SELECT _key AS k FROM events", into="out", key="k")
     append(server, "events", [{"k": "ada", "tag": "secret-tag"}, {"k": "bob", "tag": "b"}], key="k")
     assert len(rows(server, "latest")) == 2
     wait_for_records(server, "out", 2)
