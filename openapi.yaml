@@ -428,12 +428,6 @@ paths:
                   records_complete:
                     description: False if `records` is a lower bound, because counting stops after 1 GiB or 10 seconds.
                     type: boolean
-                  readers_behind:
-                    description: |
-                      Without `cascade`, up to 100 readers that have not settled a record that deletes one of the keys.
-                      Such records stay readable until they have. Absent if there are none.
-                    type: array
-                    items: { $ref: "#/components/schemas/ErasureReader" }
                   plan:
                     description: With `cascade`, every resource that is changed, beginning with this stream.
                     type: array
@@ -5833,6 +5827,12 @@ components:
         warning:
           description: Present while some node of a cluster runs an earlier version, so that bytes can remain in the files of NATS.
           type: string
+        readers_behind:
+          description: |
+            Up to 100 readers that have not settled a record that deletes one of the keys. Such records stay readable
+            until they have. Absent if there are none, and in lists.
+          type: array
+          items: { $ref: "#/components/schemas/ErasureReader" }
         missed_by:
           description: |
             Up to ten readers that had not settled a record that deletes one of the keys when `erase-reader-timeout`

@@ -430,10 +430,12 @@ final class QueryRun {
     isSmallStep = step.batches.reduce(0) { $0 + $1.records.chunk.byteCount } < stepBytes / 16
     step.skipsFailedWindow = skip == .window
     for (index, batch) in planned.batches.enumerated()
-    where (query.kind == .view || plan?.usesEventTime == true)
-      && plan?.inputs[batch.input].readsRows == false
-    {
-      guard let stream = engine.stream(of: query.spec.inputs[batch.input].stream),
+    where plan?.inputs[batch.input].readsRows == false {
+      if let events = batch.records.chunk.withoutErasureDeletes {
+        step.batches[index].records.chunk = events
+      }
+      guard query.kind == .view || plan?.usesEventTime == true,
+        let stream = engine.stream(of: query.spec.inputs[batch.input].stream),
         stream.erasures?.isFinished == false, let current = services.owner.queries?.current(query)
       else { continue }
       step.batches[index].records.hideKeptDeletes(of: stream, from: current)

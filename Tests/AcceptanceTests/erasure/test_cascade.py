@@ -181,9 +181,14 @@ def test_only_the_destinations_that_can_delete_the_row_receive_the_delete(pipeli
     append(server, "s", [*map(person, NAMES), {"id": "ada"}, {"id": "bob"}], key="id")
     until(lambda: keys(server, "dead") == ["ada", "bob"])
     until(lambda: select(tmp_path / "latest", "t") == NAMES and len(select(tmp_path / "history", "t") or []) == 5)
+    create(server, "views", "total", "SELECT count(*) AS n FROM s")
+    create(server, "views", "paused", "SELECT count(*) AS n FROM s GROUP BY _key")
+    assert [row["n"] for row in rows(server, "total").values()] == [5] and len(rows(server, "paused")) == 3
+    server.request("POST", "/v1/views/paused:pause")
     result = cascade(server, "s")
-    assert places(result["copies"]) == {("connector", "history"), ("connector", "notes")}
+    assert places(result["copies"]) == {("connector", "history"), ("connector", "notes"), ("view", "total")}
     wait_done(server, "s", result)
+    assert [row["n"] for row in rows(server, "total").values()] == [5], "The delete record is not an event."
     append(server, "s", [person("zoe")], key="id")
     until(lambda: select(tmp_path / "latest", "t") == ["bob", "eve", "zoe"])
     until(lambda: select(tmp_path / "history", "t") == ["ada", "ada", "bob", "bob", "eve", "zoe"])
@@ -211,6 +216,14 @@ def test_forks_and_cycles_are_followed_and_untraced_copies_are_named(fresh, tmp_
     for stream in ("s", "retry", "branch"):
         assert keys(server, stream) == ["bob", "eve"], stream
     assert keys(server, "shared") == NAMES and keys(server, "by-city") == ["Bath"] * 3
+
+
+def test_a_view_of_an_earlier_stream_with_the_same_name_is_named(server, name):
+    append(server, name, map(person, NAMES), key="id")
+    create(server, "views", f"{name}.counts", f'SELECT count(*) AS n FROM "{name}" GROUP BY _key')
+    assert server.request("DELETE", f"/v1/streams/{name}?force=true").status == 204
+    server.create(name)
+    assert places(cascade(server, name)["copies"]) == {("view", f"{name}.counts")}
 
 
 def test_a_missing_scope_changes_nothing_and_names_only_visible_resources(fresh):

@@ -119,7 +119,7 @@ def test_a_delete_is_removed_once_it_is_settled_also_after_a_restart(fresh):
     mirror.follow_until(lambda: len(mirror.rows) == 2)
     change(server, "users", [("ada@example.com", None)])
     erasure, response = erase(server, "users", "ada@example.com")
-    assert response["readers_behind"] == [{"type": "subscription", "name": "mirror"}]
+    assert response["erasure"]["readers_behind"] == [{"type": "subscription", "name": "mirror"}]
     server.kill()
     server.start()
     wait_blocked(server, erasure, "--erase-reader-timeout")
@@ -136,7 +136,7 @@ def test_a_reader_that_never_returns_is_named_and_a_reader_without_a_delete_dela
     Mirror(server, "abandoned", "users")
     change(server, "users", [("ada", 1), ("bob", 2), ("bob", None)])
     first, response = erase(server, "users", "ada")
-    assert "readers_behind" not in response
+    assert "readers_behind" not in response["erasure"]
     second, _ = erase(server, "users", "bob")
     wait_done(server, second)
     assert "missed_by" not in server.get(first).json and stored(server, "users") == []

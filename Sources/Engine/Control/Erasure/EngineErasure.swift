@@ -8,8 +8,6 @@ package struct ErasureReceipt: Sendable {
   package var stream: Stream
   /// For each shard, the offset from which records of the keys are kept.
   package var ends: [Offset]
-  /// The readers for which delete records of the keys stay visible.
-  package var readersBehind: [any JournaledReader] = []
 }
 
 package struct ErasureStatus: Sendable {
@@ -56,13 +54,13 @@ extension Engine {
         return finish(.failure(error == .gone ? .notFound : .failed("\(error)", applied: .no)))
       }
       let ends = limits ?? stream.shards.map(\.tail)
-      ReaderPositions.collect(of: stream, in: self, on: executor) { [self] positions in
+      ReaderPositions.collect(of: stream, in: self, on: executor) { [self] all in
+        let positions = all.neededBy(cascade: origin != nil)
         positions.findUndeliveredDeletes(of: keys, before: ends, in: self, on: executor) {
           [self] kept in
           let stored: CatalogReply<Stream> = onSuccess(else: finish) { [self] changed in
             let receipt = ErasureReceipt(
-              id: changed.erasures?.generation ?? 0, stream: changed, ends: ends,
-              readersBehind: kept.map(positions.readers) ?? [])
+              id: changed.erasures?.generation ?? 0, stream: changed, ends: ends)
             confirm(receipt, keyCount: keys.count, on: executor, reply: finish)
           }
           let listed = erasureList.recording(on: executor, then: stored)
@@ -117,7 +115,8 @@ extension Engine {
       status.waitingFor =
         "A subscription, destination, query or view has not settled a record that deletes one of "
         + "the keys. That record stays readable until it has, or until --erase-reader-timeout "
-        + "has passed. Resume or delete the readers that are behind."
+        + "has passed. Resume or delete the readers that are behind. This stream's erasure lists "
+        + "them in readers_behind."
     } else if let obstacle = erasures.obstacle {
       status.waitingFor = "Shard \(obstacle.shard): \(obstacle.reason)"
     } else if catalog.time.now < start {

@@ -34,6 +34,14 @@ struct ReaderPositions: Sendable {
     }.map(\.reader)
   }
 
+  /// A cascade retracts the key from the views of its streams, so they need no delete record. That is not certain for
+  /// the readers of a view.
+  func neededBy(cascade isInCascade: Bool) -> ReaderPositions {
+    guard isInCascade, stream.view == nil else { return self }
+    return ReaderPositions(
+      stream: stream, readers: readers.filter { $0.reader.resourceKind != .view })
+  }
+
   /// Replies with a value for `StreamErasures.Pending.keptDeletes`. Records that cannot be read may be deletes.
   func findUndeliveredDeletes(
     of keys: [[UInt8]], before ends: [Offset], in engine: Engine, on executor: any Executor,
@@ -52,33 +60,47 @@ struct ReaderPositions: Sendable {
 extension Engine {
   private static let namedReadersMax = 10
 
+  /// Replies on any thread with the readers for which an erasure keeps delete records.
+  package func findReadersBehind(
+    erasure id: UInt64, of stream: Stream, on executor: any Executor,
+    reply: @escaping @Sendable ([any JournaledReader]) -> Void
+  ) {
+    guard let erasure = stream.erasures?.pending.first(where: { $0.summary.id == id }),
+      let ends = erasure.keptDeletes
+    else { return reply([]) }
+    ReaderPositions.collect(of: stream, in: self, on: executor) {
+      reply($0.neededBy(cascade: !erasure.origins.isEmpty).readers(before: ends))
+    }
+  }
+
   /// Hides the kept delete records that every reader has received, or for which the erasure has waited long enough.
   /// Calls `then` on any thread, also after a failure.
   func releaseDeletes(
     of stream: Stream, on executor: any Executor, then: @escaping @Sendable () -> Void
   ) {
+    typealias Change = (id: UInt64, behind: [String])
     ReaderPositions.collect(of: stream, in: self, on: executor) { [self] positions in
       let now = catalog.time.now
-      let released = (stream.erasures?.pending ?? []).compactMap { erasure -> (UInt64, [String])? in
+      let changes = (stream.erasures?.pending ?? []).compactMap { erasure -> Change? in
         guard let ends = erasure.keptDeletes else { return nil }
-        let (behind, requestedAt) = (positions.readers(before: ends), erasure.summary.requestedAt)
-        let hasTimedOut =
-          now - requestedAt >= settings.eraseReaderTimeout || requestedAt.isFarAhead(of: now)
-        guard behind.isEmpty || hasTimedOut else { return nil }
-        let names = behind.map { "\($0.resourceKind.rawValue) \($0.name)" }
-        return (erasure.summary.id, Array(names.prefix(Self.namedReadersMax)))
+        let behind = positions.neededBy(cascade: !erasure.origins.isEmpty).readers(before: ends)
+          .prefix(Self.namedReadersMax).map { "\($0.resourceKind.rawValue) \($0.name)" }
+        let since = erasure.summary.requestedAt
+        let isReleased =
+          behind.isEmpty || now - since >= settings.eraseReaderTimeout || since.isFarAhead(of: now)
+        return isReleased ? (erasure.summary.id, behind) : nil
       }
-      guard !released.isEmpty else { return then() }
+      guard !changes.isEmpty else { return then() }
       let stored: CatalogReply<Stream> = { [self] result in
-        for (id, names) in released where result.failure == nil && !names.isEmpty {
+        for (id, behind) in changes where result.failure == nil && !behind.isEmpty {
           services.notice(
             "erasure \(id) of stream \(stream.name) hid a delete record that these readers had "
-              + "not received within --erase-reader-timeout: \(names.joined(separator: ", "))")
+              + "not received within --erase-reader-timeout: \(behind.joined(separator: ", "))")
         }
         then()
       }
       changeErasures(of: stream, on: executor, reply: stored) { erasures in
-        for (id, names) in released { erasures.releaseDeletes(of: id, missedBy: names) }
+        for (id, behind) in changes { erasures.releaseDeletes(of: id, missedBy: behind) }
       }
     }
   }

@@ -125,7 +125,7 @@ struct CascadePlan {
       action = "Deletes the key's row by appending null, and erases its records and its state."
     } else if step.deletesInDestinations {
       action +=
-        " For the destinations, it first appends null with the key. Subscriptions, queries and "
+        " For the destinations, it first appends null with the key. Subscriptions and "
         + "live readers receive that record too."
     }
     let type = kind?.rawValue ?? (step.stream.table == nil ? "stream" : Kind.table.rawValue)
@@ -152,7 +152,9 @@ struct CascadePlan {
     let action = "Removes the earlier entries of its journal."
     add(
       connector, as: .connector,
-      deletes == .row ? "Deletes the key's row in the destination. " + action : action)
+      deletes == .row
+        ? "Deletes the key's row in the destination, whose own logs can keep it. " + action : action
+    )
     guard deletes != .row else { return }
     let reason =
       deletes == .otherKey

@@ -39,16 +39,12 @@ enum ErasureHandlers {
     } else if let plan {
       let id = try await CascadeRun.erase(keys, by: plan, request)
       let current = engine.catalog.stream(named: stream.name, incarnation: stream.incarnation)
-      response["erasure"] = .object(try find(id, in: current ?? stream, request))
+      response["erasure"] = .object(try await find(id, in: current ?? stream, request))
     } else {
       let receipt = try await request.change(.stream) {
         engine.erase(keys: keys, in: stream, on: request.executor, reply: $0)
       }
-      response["erasure"] = .object(try find(receipt.id, in: receipt.stream, request))
-      let behind = receipt.readersBehind.prefix(100).map {
-        "\($0.resourceKind.rawValue) \($0.name)"
-      }
-      response["readers_behind"] = readers(behind, request)
+      response["erasure"] = .object(try await find(receipt.id, in: receipt.stream, request))
     }
     if let plan { response["plan"] = .array(plan.documents) }
     let coverage = plan?.coverage
@@ -122,19 +118,25 @@ enum ErasureHandlers {
     let id = UInt64(decimal: String(request.rawSecondParameter))
     let stream = try request.stream()
     try await request.catchUpWithCatalog()
-    request.respond(try find(id, in: stream, request))
+    request.respond(try await find(id, in: stream, request))
   }
 
-  private static func find(_ id: UInt64?, in stream: Stream, _ request: Request) throws(Problem)
-    -> JSONObject
-  {
+  nonisolated(nonsending) private static func find(
+    _ id: UInt64?, in stream: Stream, _ request: Request
+  ) async throws(Problem) -> JSONObject {
     if let id, let status = request.engine.erasureStatus(of: stream) {
       // A stream removes its records in order, so that is done for an erasure that has left the history.
       let hasOlder = status.completedKeys > status.recent.reduce(0) { $0 + $1.keyCount }
       if (status.recent + status.pending).contains(where: { $0.id == id })
         || hasOlder && id < status.recent.first?.id ?? 0
       {
-        return document(id, status, CascadeStatus(of: stream, request), request)
+        var result = document(id, status, CascadeStatus(of: stream, request), request)
+        let behind: [any JournaledReader] = await request.wait {
+          request.engine.findReadersBehind(erasure: id, of: stream, on: request.executor, reply: $0)
+        }
+        result["readers_behind"] = readers(
+          behind.prefix(100).map { "\($0.resourceKind.rawValue) \($0.name)" }, request)
+        return result
       }
     }
     throw Problem(

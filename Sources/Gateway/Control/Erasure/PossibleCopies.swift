@@ -38,10 +38,14 @@ struct PossibleCopies {
           + (afterCascade ? "Erase the matching keys in its inputs with cascade." : "\(cascade).")
       case .queryOutput, .deadLetters:
         "Erase the matching records in this stream too, with cascade. They may have other keys, "
-          + "which SELECT _key finds."
+          + "which SELECT _key finds. Records without a key stay until they are trimmed."
       case .view:
-        (afterCascade ? untraced + ". " : "\(cascade), which retracts the key's records. ")
-          + "To remove a row that remains, send its own key to POST /v1/views/\(name):erase."
+        afterCascade
+          ? "It reads a stream or view in which the key cannot be traced, so erase the data there "
+            + "first. \(Self.rowStep(ofView: name)) Erasing a key that has no row still rewrites "
+            + "the view's state file and journal."
+          : "\(cascade), which retracts the key's records. To remove a row that remains, send its "
+            + "own key to POST /v1/views/\(name):erase."
       case .table:
         "The journal and the state file of its rows can keep the bytes of a deleted row. "
           + "\(cascade) to remove them."
@@ -58,7 +62,8 @@ struct PossibleCopies {
       case .other: "Your token cannot see some resources. Repeat the dry run with an admin token."
       case .httpCaches: "Purge proxies and CDNs, which can keep pages of records for a year."
       case .backups:
-        "Delete earlier backups and exports. If you restore an earlier backup, repeat the erasure."
+        "Delete earlier backups and exports. A restore can repeat the erasure from the bucket, or "
+          + "from the list that millrace erasures export saves."
       }
     }
 
@@ -177,7 +182,10 @@ struct PossibleCopies {
   private mutating func addReaders(of stream: Stream) {
     for kind in ResourceKind.protectingStreams {
       for user in users(kind, that: .read, stream) {
-        if !isCovered(stream.name) {
+        // A cascade does not reach the readers of an earlier stream with this name.
+        if !isCovered(stream.name)
+          || !user.streamReferences.contains(where: { $0.refers(to: stream) })
+        {
           add(Self.kind(of: user), user.name, isVisible: user.isVisible(to: scopes))
         }
         if kind == .view { follow(user.name, as: nil) }

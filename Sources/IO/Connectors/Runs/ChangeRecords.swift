@@ -2,22 +2,7 @@
 import EngineCore
 import Wire
 
-/// The record `null` that a cascading erasure appends to a stream that is not a table. Only the destinations that can
-/// delete its row receive it.
-package enum ErasureDelete {
-  package static let header = "millrace-erasure"
-}
-
 extension RecordView {
-  var isErasureDelete: Bool {
-    guard value.count == 4, isTombstone else { return false }
-    var isMarked = false
-    forEachHeader { name, _ in
-      if name.elementsEqual(ErasureDelete.header.utf8) { isMarked = true }
-    }
-    return isMarked
-  }
-
   /// Whether the record key consists of other values than these fields. Their order does not matter.
   func hasKey(otherThan fields: [JSONPointer]) -> Bool {
     guard let key else { return false }
