@@ -60,8 +60,7 @@ struct StreamsErase: ClientCommand {
     if !response.json { write(result, outcome) }
     let done = try client.waitForRemoval(erasure, in: name)
     if response.json { return response.write(result.merging(adding: ["erasure": done])) }
-    Terminal.output.write(
-      "\nThe bytes are removed. In a cluster, NATS keeps them until it compacts its files.\n")
+    Terminal.output.write("\n\(done["warning"]?.asString ?? "The bytes are removed.")\n")
   }
 
   static func readKeys(_ given: [String], files: [String]) throws(CommandError) -> [String] {

@@ -169,6 +169,12 @@ struct CascadePlan {
   private mutating func add(_ query: ContinuousQuery, _ state: StateErasurePlan) {
     let kind: Kind = query.kind == .view ? .view : .query
     guard case .untraced(let reason) = state.trace else {
+      if kind == .view, query.statementNumber > 0 {
+        leave(
+          query, as: kind,
+          "The rows of its earlier statements can have had other keys. "
+            + Kind.trimStep(ofView: query.name))
+      }
       return add(
         query, as: kind,
         kind == .view
