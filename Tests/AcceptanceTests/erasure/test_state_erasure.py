@@ -39,6 +39,11 @@ def city_counts(records):
     return [{"city": city, "n": len(group)} for city, group in grouped(records, lambda one: one["city"]).items()]
 
 
+def above_average(records, others):
+    return [record for record in records if others and record["at"] * len(others) >= sum(one["at"] for one in others)]
+
+
+RECENT = "events WHERE _time > now() - ms('7d')"
 TOTALS = "SELECT _key AS who, count(DISTINCT tag) AS n, max(tag) AS tag FROM events"
 CITY_COUNTS = "SELECT city, count(*) AS n FROM {} GROUP BY city"
 # Each view has its statement, its settings, and a function from the model to its rows.
@@ -52,6 +57,11 @@ EVENT_VIEWS = {
         {event["who"]: event for event in model.events}.values())),
     "refreshed": (CITY_COUNTS.format("events WHERE tag > ''"), {"refresh": "1h"}, lambda model: city_counts(
         model.events)),
+    "recent": (CITY_COUNTS.format(RECENT), {}, lambda model: city_counts(model.events)),
+    "recent-tags": (f"SELECT _key AS who, tag FROM {RECENT}", {}, lambda model: [
+        {"who": event["who"], "tag": event["tag"]} for event in model.events]),
+    "top-sum": (f"SELECT sum(n) AS n FROM ({TOTALS} GROUP BY _key ORDER BY tag DESC LIMIT 3)", {}, lambda model: [
+        {"n": sum(row["n"] for row in sorted(totals(model.events), key=lambda row: row["tag"])[-3:])}]),
 }
 VIEWS = {
     **EVENT_VIEWS,
@@ -60,8 +70,12 @@ VIEWS = {
         {"user": user, "tag": model.users.get(user, {}).get("tag")} for user in model.orders.values()]),
     "residents": (CITY_COUNTS.format("users"), {}, lambda model: city_counts(model.users.values())),
     "staged": (CITY_COUNTS.format("users WHERE tag > '' AND at >= (SELECT avg(at) FROM users)"), {}, lambda model: (
-        city_counts(user for user in model.users.values()
-                    if user["at"] * len(model.users) >= sum(other["at"] for other in model.users.values())))),
+        city_counts(above_average(model.users.values(), model.users.values())))),
+    # The average keeps the erased records, but the compared rows do not.
+    "partly-traced": (CITY_COUNTS.format("events WHERE at >= (SELECT avg(at) FROM events)"), {}, lambda model: (
+        city_counts(above_average(model.events, model.history)))),
+    "stream-join": (CITY_COUNTS.format("(SELECT u.city FROM events e JOIN users u ON u._key = e.who)"), {},
+                    lambda model: city_counts(model.users[e["who"]] for e in model.events if e["who"] in model.users)),
 }
 # The windows stay open until their input is closed.
 QUERIES = {
@@ -226,6 +240,30 @@ def test_a_row_is_erased_by_its_own_key_with_its_history(fresh, sql, key, left):
     assert traces(server, {"once-1.", "tag-1."}) == {}
     assert list(rows(server, "v").values()) == left
     assert [record["value"] for record in server.read_all("v")] == left
+
+
+def test_a_cascade_retracts_retimed_and_deferred_records_and_names_what_stages_keep(fresh):
+    server = fresh(*AT_ONCE).start()
+    server.create("events")
+    server.create("users", {"table": True})
+    views = {
+        "aged": "SELECT count(*) AS n FROM events WHERE _time < now() - 200",
+        "deferred": "SELECT json(u.doc) AS doc, e.tag FROM events e JOIN users u ON u._key = e.who",
+        "union": "SELECT count(*) AS n FROM (SELECT who FROM events UNION ALL SELECT who FROM events)",
+    }
+    for name, sql in views.items():
+        create(server, "views", name, sql)
+    change(server, "users", [("once-1.", {"doc": "{"}), ("bob", {"doc": "{"})])
+    assert rows(server, "deferred") == {}
+    append(server, "events", [{"who": "once-1.", "tag": "tag-1."}, {"who": "bob", "tag": "tag-2."}], key="who")
+    until(lambda: list(rows(server, "aged").values()) == [{"n": 2}])
+    assert (rows(server, "deferred"), list(rows(server, "union").values())) == ({}, [{"n": 4}])
+    result = erase(server, "/v1/streams/events", {"key": "once-1.", "cascade": True})
+    reasons = {copy.get("name"): json.dumps(copy) for copy in result["copies"]}
+    assert "The rows are corrected" in reasons["aged"] and "cannot be traced" in reasons["union"]
+    change(server, "users", [("once-1.", {"doc": "1"}), ("bob", {"doc": "2"})])
+    assert [row["tag"] for row in rows(server, "deferred").values()] == ["tag-2."]
+    assert [list(rows(server, name).values()) for name in ("aged", "union")] == [[{"n": 1}], [{"n": 4}]]
 
 
 def test_a_failed_view_erases_a_row_and_a_later_record_starts_it_again(fresh):

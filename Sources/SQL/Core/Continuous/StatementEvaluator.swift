@@ -86,10 +86,7 @@ package final class StatementEvaluator: StepEvaluator {
 
   package func trace(ofInput input: Int) -> InputTrace {
     guard statement.inputs[input].role == .latest else { return evaluator.trace(ofInput: input) }
-    guard statement.kind == .view else { return InputTrace() }
-    return InputTrace(
-      gap: "The key's record is removed from the joined table, but the rows keep the values that "
-        + "they have taken from it.")
+    return statement.kind == .view ? .lookedUp : InputTrace()
   }
 
   package var recomputesRows: Bool { evaluator is TableView }

@@ -9,6 +9,11 @@ package struct ErasureTarget {
   /// Nil if the keys are those of the view's rows.
   var input: Int?
   let ends: [Offset]
+
+  /// Whether the record has one of the keys, and was appended before the erasure.
+  func includes(_ row: RecordRow, withKey key: RawBytes) -> Bool {
+    keys.contains(key) && row.streamOffset < ends.dropFirst(Int(row.shard)).first ?? .zero
+  }
 }
 
 /// A search of one keyspace. The keys that it passes on lack the prefix of that keyspace.
@@ -17,6 +22,8 @@ struct StateSearch {
     /// The match is a record key, for which the input gets a `null` record. If `isChecked`, the entry must be gone.
     case deleteRecord(isChecked: Bool)
     case call((_ match: ByteBuffer, StepOutput) throws(SQLError) -> Void)
+    /// The evaluator is given the match and removes it in its next steps, after which the entry must be gone.
+    case inStep((_ match: ByteBuffer) -> Void)
   }
 
   let keyspace: KeyRange
@@ -52,6 +59,9 @@ extension InputTrace {
   static let ungrouped = InputTrace(
     gap: "The statement does not group by the _key of this input, so its state cannot be traced "
       + "to a key.")
+  static let lookedUp = InputTrace(
+    gap: "The key's record is removed from the joined table, but the rows keep the values that "
+      + "they have taken from it.")
   static let earlierRows = InputTrace(
     gap: "The rows are corrected, but they have other keys than the records. Their earlier "
       + "versions in the view's stream can still contain values of the key.")
@@ -82,8 +92,7 @@ extension RecordStore {
     }
     return StateSearch(keyspace, removal) { _, value in
       let row = StateRecord.read(value)
-      return row.key.map(target.keys.contains) == true
-        && row.streamOffset < target.ends.dropFirst(Int(row.shard)).first ?? .zero
+      return row.key.map { target.includes(row, withKey: $0) } == true
     }
   }
 }

@@ -13,6 +13,13 @@ package final class StateEraser {
     let retractor: Retractor
     /// For each search, its matches so far.
     var matches: [[ByteBuffer]]
+
+    /// Whether the evaluator removes some of the matches in its steps.
+    var needsStep: Bool {
+      zip(retractor.searches, matches).contains { search, found in
+        if case .inStep = search.removal { !found.isEmpty } else { false }
+      }
+    }
   }
 
   /// Keeps a call short, because the other sessions of the worker wait for it.
@@ -96,7 +103,8 @@ package final class StateEraser {
       let removed = StepOutput(for: step, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
       for part in own { step.batches += try remove(part, output: removed) }
       output.removals = removed.finish().output
-      if !step.batches.isEmpty || evaluator is RefreshEvaluator {
+      if !step.batches.isEmpty || evaluator is RefreshEvaluator || own.contains(where: \.needsStep)
+      {
         output.removals += try run(evaluator, step, recordBytesMax, timeLimit)
       }
       for part in own { try checkDeleted(part) }
@@ -115,13 +123,14 @@ package final class StateEraser {
     return output
   }
 
-  /// Removes the matches that have a call, and returns the `null` records for the others.
+  /// Passes on the matches that have a closure, and returns the `null` records for the others.
   private func remove(_ part: Part, output: StepOutput) throws(SQLError) -> [ContinuousStep.Batch] {
     var keys: Set<ByteBuffer> = []
     for (search, matches) in zip(part.retractor.searches, part.matches) {
       switch search.removal {
       case .deleteRecord: keys.formUnion(matches)
       case .call(let remove): for match in matches { try remove(match, output) }
+      case .inStep(let enqueue): for match in matches { enqueue(match) }
       }
     }
     try part.retractor.finish(output)
@@ -137,7 +146,10 @@ package final class StateEraser {
   /// A join rejects a delete if the statement fails for the rows that remain.
   private func checkDeleted(_ part: Part) throws(SQLError) {
     for (search, matches) in zip(part.retractor.searches, part.matches) {
-      guard case .deleteRecord(isChecked: true) = search.removal else { continue }
+      switch search.removal {
+      case .deleteRecord(isChecked: true), .inStep: break
+      default: continue
+      }
       for key in matches where try state.get(search.keyspace.start.followed(by: key)) != nil {
         throw SQLError(
           .limitExceeded,

@@ -9,6 +9,25 @@ package final class StagedEvaluator: StepEvaluator {
     let definition: StageDefinition
     /// For each input of the stage, its position among the view's inputs. It is nil for the result of a stage.
     let inputs: [Int?]
+
+    /// Whether the stage aggregates a plain stream without storing it, and each group belongs to one record key.
+    func groupsByKey(ofInput position: Int) -> Bool {
+      !evaluator.recomputesRows && evaluator.trace(ofInput: position).rowKey != nil
+    }
+  }
+
+  /// The groups of one stage that the current erasure has yet to remove.
+  private struct ErasedGroups {
+    let retractor: Retractor
+    var matches: [(search: Int, group: ByteBuffer)] = []
+
+    func remove(output: StepOutput) throws(SQLError) -> [OutputRecord] {
+      for (search, group) in matches {
+        if case .call(let remove) = retractor.searches[search].removal { try remove(group, output) }
+      }
+      try retractor.finish(output)
+      return output.finish().output
+    }
   }
 
   /// The stored counts of a stage.
@@ -31,6 +50,8 @@ package final class StagedEvaluator: StepEvaluator {
   private let planHash: Int64
   /// A stage cannot stop after some of its input, so a step takes only as many records as have been quick.
   private var recordsPerStep = 1024
+  /// By the position of the stage.
+  private var erasedGroups: [Int: ErasedGroups] = [:]
 
   package init(
     _ statement: ContinuousStatement, _ stagePlan: StagePlan, warnings: [String],
@@ -96,6 +117,14 @@ package final class StagedEvaluator: StepEvaluator {
     throws(SQLError)
     -> StepResult
   {
+    try run(step, isCorrection: false, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
+  }
+
+  /// - Parameter isCorrection: Whether the records of plain streams have been taken in before. Only the stages whose
+  ///   groups an erasure has removed get them again.
+  private func run(
+    _ step: ContinuousStep, isCorrection: Bool, recordBytesMax: Int, timeLimit: Duration
+  ) throws(SQLError) -> StepResult {
     state.bank = bank
     try checkPlan()
     let start = Deadline.nowNanoseconds
@@ -115,15 +144,25 @@ package final class StagedEvaluator: StepEvaluator {
       }
       for batch in taken.batches where !batch.records.range.isEmpty {
         guard let position = stage.inputs.firstIndex(of: batch.input) else { continue }
+        if isCorrection, !statement.inputs[batch.input].readsRows,
+          !stage.groupsByKey(ofInput: position)
+        {
+          continue
+        }
         part.batches.append(.init(input: position, records: batch.records))
       }
       let before = try counts(of: index)
       var counts = before
-      let rows = try counting(&counts, of: stage) { () throws(SQLError) in
-        // Only the rows of the last stage become records.
-        try run(
-          stage, part, into: &result, stage.definition.output == nil ? recordBytesMax : 16 << 20,
-          timeLimit)
+      // Only the rows of the last stage become records.
+      let bytesMax = stage.definition.output == nil ? recordBytesMax : 16 << 20
+      let rows = try counting(&counts, of: stage) { () throws(SQLError) -> [OutputRecord] in
+        let changes = try run(stage, part, into: &result, bytesMax, timeLimit)
+        guard isCorrection, let erased = erasedGroups.removeValue(forKey: index) else {
+          return changes
+        }
+        let output = StepOutput(for: part, recordBytesMax: bytesMax, timeLimit: timeLimit)
+        let removals = try erased.remove(output: output)
+        return changes + removals
       }
       if let name = stage.definition.output {
         outputs[name, default: []] += batches(of: rows, from: stage.definition, &counts, step)
@@ -273,16 +312,29 @@ package final class StagedEvaluator: StepEvaluator {
   // MARK: Erasure
 
   package func trace(ofInput input: Int) -> InputTrace {
+    guard statement.inputs[input].role != .latest else { return .lookedUp }
     guard !statement.inputs[input].isTable else { return .earlierRows }
+    let isCorrected = stages.allSatisfy { stage in
+      guard let position = stage.inputs.firstIndex(of: input) else { return true }
+      return stage.evaluator.recomputesRows || stage.groupsByKey(ofInput: position)
+    }
+    guard !isCorrected else { return .earlierRows }
     return InputTrace(
-      gap: "The view has several stages, whose state cannot be traced to the keys of this input.")
+      gap: "A stage of the view aggregates this input or passes it on without its keys. The "
+        + "results of that stage cannot be traced to a key, so they stay.")
+  }
+
+  package func correct(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration)
+    throws(SQLError) -> StepResult
+  {
+    try run(step, isCorrection: true, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
   }
 
   package var recomputesRows: Bool { stages.last?.evaluator.recomputesRows ?? true }
 
   package func retractor(of target: ErasureTarget) -> Retractor {
     guard let input = target.input else { return rowRetractor(of: target) }
-    guard statement.inputs[input].readsRows else { return Retractor() }
+    guard statement.inputs[input].readsRows else { return retractor(ofStream: input, target) }
     var retractor = Retractor(needsLaterRecords: true)
     for stage in stages {
       for (position, source) in stage.inputs.enumerated() {
@@ -301,6 +353,30 @@ package final class StagedEvaluator: StepEvaluator {
       }
     }
     return retractor
+  }
+
+  /// The removals happen within a step, so that the later stages receive their results.
+  private func retractor(ofStream input: Int, _ target: ErasureTarget) -> Retractor {
+    var all = Retractor()
+    for (index, stage) in stages.enumerated() {
+      guard let position = stage.inputs.firstIndex(of: input) else { continue }
+      var own = target
+      own.input = position
+      let part = stage.evaluator.retractor(of: own)
+      if stage.evaluator.recomputesRows {
+        all.searches += part.searches
+      } else if stage.groupsByKey(ofInput: position) {
+        all.needsLaterRecords = true
+        for (number, var search) in part.searches.enumerated() {
+          search.removal = .inStep { [self] group in
+            erasedGroups[index, default: ErasedGroups(retractor: part)].matches.append(
+              (number, group))
+          }
+          all.searches.append(search)
+        }
+      }
+    }
+    return all
   }
 
   /// Each union wraps a key in a pair with the number of its arm.

@@ -70,10 +70,10 @@ final class RecordStore: TableSource {
     try state.get(expand(key)).map { ByteBuffer(bytes: $0) }
   }
 
-  func put(_ row: RecordRow, at key: RawBytes) throws(SQLError) {
+  func put(_ row: RecordRow, at key: RawBytes, sourceKey: RawBytes? = nil) throws(SQLError) {
     discardCopies()
     value.clear()
-    format.write(row, into: &value)
+    format.write(row, sourceKey: sourceKey, into: &value)
     try state.put(expand(key), value.rawBytes)
   }
 

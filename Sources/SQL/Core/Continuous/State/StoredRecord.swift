@@ -21,14 +21,17 @@ struct StateRecord {
     fields = isWhole ? nil : names.map { Array($0.utf8) }
   }
 
-  func write(_ row: RecordRow, into buffer: inout ByteBuffer) {
+  /// - Parameter sourceKey: The key that the record has in its stream, if `row` has its position as its key. Only an
+  ///   erasure reads it.
+  func write(_ row: RecordRow, sourceKey: RawBytes? = nil, into buffer: inout ByteBuffer) {
     // The members that are kept of an object form a JSON record.
     let form: UInt8 = row.form == .opaque ? 0 : row.isJSON || fields != nil ? 1 : 8
     let flags: UInt8 = form | (row.key == nil ? 0 : 2) | (keepsHeaders ? 4 : 0)
-    buffer.writeInteger(flags)
+    buffer.writeInteger(sourceKey == nil ? flags : flags | 16)
     buffer.writeSigned(Int64(row.shard))
     buffer.writeSigned(row.offset)
     buffer.writeSigned(row.timeMilliseconds)
+    if let sourceKey { buffer.writeSized(sourceKey) }
     if let key = row.key { buffer.writeSized(key) }
     if keepsHeaders { buffer.writeSized(row.headers) }
     guard let fields else {
@@ -45,6 +48,7 @@ struct StateRecord {
     var decoder = StateDecoder(value)
     let flags = decoder.byte()
     let (shard, offset, time) = (decoder.signed(), decoder.signed(), decoder.signed())
+    if flags & 16 != 0 { _ = decoder.sized() }
     var row = RecordRow(
       value: .empty, key: flags & 2 == 0 ? nil : decoder.sized(), offset: offset,
       timeMilliseconds: time, shard: Int32(truncatingIfNeeded: shard),
@@ -52,6 +56,14 @@ struct StateRecord {
     if flags & 4 != 0 { row.headers = decoder.sized() }
     row.value = decoder.rest
     return row
+  }
+
+  /// Returns the `sourceKey` that `write` was given. It borrows from `value`, which may be empty.
+  static func sourceKey(in value: RawBytes) -> RawBytes? {
+    guard let flags = value.first, flags & 16 != 0 else { return nil }
+    var decoder = StateDecoder(value)
+    _ = (decoder.byte(), decoder.signed(), decoder.signed(), decoder.signed())
+    return decoder.sized()
   }
 }
 

@@ -27,12 +27,12 @@ final class DeferredChanges {
 
   /// Returns false if the limit has been reached.
   /// - Parameter row: Nil for a delete.
-  func add(_ row: RecordRow?, key: RawBytes, input: Int, _ format: StateRecord) throws(SQLError)
-    -> Bool
-  {
+  func add(
+    _ row: RecordRow?, key: RawBytes, sourceKey: RawBytes?, input: Int, _ format: StateRecord
+  ) throws(SQLError) -> Bool {
     guard keys.count < Self.countMax else { return false }
     var value = ByteBuffer()
-    if let row { format.write(row, into: &value) }
+    if let row { format.write(row, sourceKey: sourceKey, into: &value) }
     try state.put(keys.insert(fullKey(key, input)).memberAfterInsert, value)
     return true
   }
@@ -43,9 +43,10 @@ final class DeferredChanges {
 
   /// Removes the changes that `apply` accepts.
   /// - Returns: Whether it accepted any.
-  func retry(_ apply: (RecordRow?, _ key: RawBytes, _ input: Int) throws(SQLError) -> Bool)
-    throws(SQLError) -> Bool
-  {
+  func retry(
+    _ apply: (RecordRow?, _ key: RawBytes, _ sourceKey: RawBytes?, _ input: Int) throws(SQLError) ->
+      Bool
+  ) throws(SQLError) -> Bool {
     let count = keys.count
     for stored in Array(keys).sortedByKey({ $0 }) {
       guard let value = try state.get(stored) else { continue }
@@ -53,7 +54,9 @@ final class DeferredChanges {
       let (input, key) = (Int(stored.rawBytes[start]), stored.dropping(first: start + 1))
       defer { withExtendedLifetime((key, value)) {} }
       let row = value.readableBytes == 0 ? nil : StateRecord.read(value.rawBytes)
-      if try apply(row, key.rawBytes, input) { try remove(key: key.rawBytes, input: input) }
+      if try apply(row, key.rawBytes, StateRecord.sourceKey(in: value.rawBytes), input) {
+        try remove(key: key.rawBytes, input: input)
+      }
     }
     return keys.count < count
   }

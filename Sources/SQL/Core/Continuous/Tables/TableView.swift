@@ -28,6 +28,8 @@ final class TableView: ContinuousOperator {
     let store: RecordStore
     let kind: InputGate.Rules.Kind
     let gate: InputGate?
+    /// Whether the input is a plain stream, whose stored records keep their original keys for erasures.
+    let keepsSourceKeys: Bool
     var deltas: [(statement: DerivedStatement, weight: Int64)] = []
   }
 
@@ -49,6 +51,8 @@ final class TableView: ContinuousOperator {
   private let isStage: Bool
   /// Nil unless tables are joined.
   private let deferred: DeferredChanges?
+  /// The stored records of plain streams that the current erasure has yet to retract.
+  private var erasedRecords: [(input: Int, key: ByteBuffer)] = []
 
   init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
     (connection, self.state) = (statement.connection, state)
@@ -76,12 +80,13 @@ final class TableView: ContinuousOperator {
       ? DeferredChanges(in: state, scope: statement.keyScope) : nil
     let deltas = join.deltas(where: condition, key: "?\(keyParameter)")
     for (index, input) in statement.inputs.enumerated() {
+      let kind = statement.stage?.inputs[input.table]?.kind ?? .table
       var table = Table(
         name: input.table,
         store: RecordStore(
           input: (statement.stage?.firstInput ?? 0) + index, of: statement.compiled, in: state),
-        kind: statement.stage?.inputs[input.table]?.kind ?? .table,
-        gate: try InputGate(input: index, of: statement, in: state))
+        kind: kind, gate: try InputGate(input: index, of: statement, in: state),
+        keepsSourceKeys: kind == .stream && !input.table.hasPrefix(StageText.namePrefix))
       (table.store.isKeyed, table.store.indexesExpressions) = (true, true)
       statement.tables[index].source = table.store
       for delta in deltas where delta.table == input.table {
@@ -100,9 +105,20 @@ final class TableView: ContinuousOperator {
   func retractor(of target: ErasureTarget) -> Retractor {
     guard let input = target.input else { return Retractor() }
     let keyspaces = [tables[input].store.keyspace, deferred?.keyspace(ofInput: input)]
-    return Retractor(
-      searches: keyspaces.compactMap { $0 }.map { StateSearch(latestRecordsIn: $0, target) },
-      needsLaterRecords: true)
+      .compactMap { $0 }
+    guard tables[input].keepsSourceKeys else {
+      return Retractor(
+        searches: keyspaces.map { StateSearch(latestRecordsIn: $0, target) },
+        needsLaterRecords: true)
+    }
+    let removal = StateSearch.Removal.inStep { [self] key in erasedRecords.append((input, key)) }
+    let searches = keyspaces.map { keyspace in
+      StateSearch(keyspace, removal) { _, value in
+        guard let key = StateRecord.sourceKey(in: value) else { return false }
+        return target.includes(StateRecord.read(value), withKey: key)
+      }
+    }
+    return Retractor(searches: searches)
   }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {
@@ -116,6 +132,7 @@ final class TableView: ContinuousOperator {
       try apply(row, toInput: feed.input, step, output: output)
       return sink.usedBytes < Self.stepBytesMax
     }
+    try retractErasedRecords(output)
     if try retryDeferred(step, output) { output.result.hasMore = true }
     for input in tables.indices { try runTimers(ofInput: input, step, output) }
     if publishesCommits {
@@ -151,13 +168,37 @@ final class TableView: ContinuousOperator {
     guard let key = row.key else {
       throw SQLError(.failed, ChangeData.explainMissingKey(in: tables[input].name))
     }
+    try changeOrDefer(
+      key, to: isDelete ? nil : row, sourceKey: tables[input].keepsSourceKeys ? record.key : nil,
+      Self.cause(row, input), output)
+  }
+
+  private func retractErasedRecords(_ output: StepOutput) throws(SQLError) {
+    while let (input, key) = erasedRecords.popLast() {
+      defer { withExtendedLifetime(key) {} }
+      do throws(SQLError) {
+        try changeOrDefer(key.rawBytes, to: nil, sourceKey: nil, Self.cause(nil, input), output)
+      } catch {
+        // `StateEraser` fails if the record is still stored at the end.
+        guard error.isCausedByRecord else { throw error }
+      }
+      guard sink.usedBytes < Self.stepBytesMax else { break }
+    }
+    if !erasedRecords.isEmpty { output.result.hasMore = true }
+  }
+
+  private func changeOrDefer(
+    _ key: RawBytes, to row: RecordRow?, sourceKey: RawBytes?, _ cause: RejectedRecord,
+    _ output: StepOutput
+  ) throws(SQLError) {
+    let input = cause.input
     try deferred?.remove(key: key, input: input)
     do {
-      try change(key, to: isDelete ? nil : row, Self.cause(row, input), output)
+      try change(key, to: row, sourceKey: sourceKey, cause, output)
     } catch {
       guard error.isCausedByRecord,
-        try deferred?.add(isDelete ? nil : row, key: key, input: input, tables[input].store.format)
-          == true
+        try deferred?.add(
+          row, key: key, sourceKey: sourceKey, input: input, tables[input].store.format) == true
       else { throw error }
       throw SQLError(
         error.kind,
@@ -168,11 +209,11 @@ final class TableView: ContinuousOperator {
 
   private func retryDeferred(_ step: ContinuousStep, _ output: StepOutput) throws(SQLError) -> Bool
   {
-    try deferred?.retry { row, key, input throws(SQLError) in
+    try deferred?.retry { row, key, sourceKey, input throws(SQLError) in
       guard sink.usedBytes < 2 * Self.stepBytesMax else { return false }
       do throws(SQLError) {
         let stamped = row.map { tables[input].gate?.stamp($0, step.nowMilliseconds) ?? $0 }
-        try change(key, to: stamped, Self.cause(row, input), output)
+        try change(key, to: stamped, sourceKey: sourceKey, Self.cause(row, input), output)
         return true
       } catch {
         guard error.isCausedByRecord else { throw error }
@@ -221,7 +262,8 @@ final class TableView: ContinuousOperator {
     var cause = Self.cause(row, input)
     cause.stored = OutputRecord(key: key, value: ByteBuffer(bytes: row.value))
     do {
-      try change(key.rawBytes, to: row, cause, output)
+      let sourceKey = StateRecord.sourceKey(in: stored.rawBytes)
+      try change(key.rawBytes, to: row, sourceKey: sourceKey, cause, output)
     } catch {
       guard error.isCausedByRecord else { throw error }
       cause.message = "The row keeps the earlier result of its comparisons. \(error.message)"
@@ -231,7 +273,8 @@ final class TableView: ContinuousOperator {
 
   /// Replaces a row together with the entries of its gate. Has no effect if the change causes an error.
   private func change(
-    _ key: RawBytes, to row: RecordRow?, _ cause: RejectedRecord, _ output: StepOutput
+    _ key: RawBytes, to row: RecordRow?, sourceKey: RawBytes?, _ cause: RejectedRecord,
+    _ output: StepOutput
   ) throws(SQLError) {
     let table = tables[cause.input]
     let old = try table.store.get(key)
@@ -245,7 +288,7 @@ final class TableView: ContinuousOperator {
         row = nil
       }
     }
-    try replace(old, at: key, with: row, cause, output)
+    try replace(old, at: key, with: row, sourceKey: sourceKey, cause, output)
     addedRows += (row == nil ? 0 : 1) - (old == nil ? 0 : 1)
     for entry in before where !after.contains(entry) { try state.delete(entry) }
     for entry in after where !before.contains(entry) {
@@ -262,8 +305,8 @@ final class TableView: ContinuousOperator {
   /// Has no effect if the change causes an error.
   /// - Parameter row: Nil deletes the key.
   private func replace(
-    _ old: ByteBuffer?, at key: RawBytes, with row: RecordRow?, _ cause: RejectedRecord,
-    _ output: StepOutput
+    _ old: ByteBuffer?, at key: RawBytes, with row: RecordRow?, sourceKey: RawBytes?,
+    _ cause: RejectedRecord, _ output: StepOutput
   ) throws(SQLError) {
     let table = tables[cause.input]
     if old != nil { try collect(key, sign: -1, cause, output) }
@@ -271,13 +314,13 @@ final class TableView: ContinuousOperator {
       if old != nil { try table.store.delete(key) }
       return
     }
-    try table.store.put(row, at: key)
+    try table.store.put(row, at: key, sourceKey: sourceKey)
     do {
       try collect(key, sign: 1, cause, output)
     } catch {
       guard error.isCausedByRecord else { throw error }
       if let old {
-        try table.store.put(StateRecord.read(old.rawBytes), at: key)
+        try table.store.put(StateRecord.read(old.rawBytes), at: key, sourceKey: sourceKey)
         try collect(key, sign: 1, cause, output)
       } else {
         try table.store.delete(key)
