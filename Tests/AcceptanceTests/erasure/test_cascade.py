@@ -219,6 +219,7 @@ def test_forks_and_cycles_are_followed_and_untraced_copies_are_named(fresh, tmp_
 
 
 def test_a_view_of_an_earlier_stream_with_the_same_name_is_named(server, name):
+    server.create(name)
     append(server, name, map(person, NAMES), key="id")
     create(server, "views", f"{name}.counts", f'SELECT count(*) AS n FROM "{name}" GROUP BY _key')
     assert server.request("DELETE", f"/v1/streams/{name}?force=true").status == 204

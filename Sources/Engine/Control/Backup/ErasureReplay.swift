@@ -84,7 +84,7 @@ package struct ErasureReplay: Sendable {
     }
     throw InvalidErasureList(
       description: "the erasure list belongs to another store: its list_id differs, and none of "
-        + "its erasures was made in a stream of this store. Export the list from the server "
+        + "its erasures belongs to a stream of this store. Export the list from the server "
         + "that the backup was taken from.")
   }
 

@@ -102,6 +102,8 @@ package struct StreamErasures: Sendable, Equatable {
   ) throws(CatalogError) {
     if origin == .first {
       try add(keys, ends: ends, now: now, keptDeletes: keptDeletes)
+      // The release of the deletes must know of the cascade after it has closed.
+      if keptDeletes != nil { pending[pending.count - 1].origins.append(.first) }
       return try openCascades.open(generation, keys: keys)
     }
     func hashed(for id: UInt64) -> [ErasedKey] {

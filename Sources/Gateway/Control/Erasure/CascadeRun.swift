@@ -29,7 +29,7 @@ struct CascadeRun {
       run.origin = ErasureOrigin(stream: root.incarnation, id: id)
     }
     for step in plan.steps { try await run.perform(step) }
-    // The records that were on their way around a cycle have arrived by now.
+    // The records that were in flight around a cycle have arrived by now.
     for step in plan.steps where step.isInCycle { _ = try await run.erase(in: step.stream) }
     let asked = await request.askNodes(.forgetRejections(plan.steps.map(\.stream.name)))
     if !asked.missing.isEmpty { run.failures.append("A node has not responded.") }
@@ -101,7 +101,7 @@ struct CascadeRun {
     for (part, result) in zip(parts, results) { note(result.failure, in: part.subject) }
   }
 
-  /// A resource that has been deleted since the plan was made is no failure.
+  /// A resource that has been deleted since the planning is no failure.
   private mutating func note(_ error: CatalogError?, in subject: String) {
     guard let error, error != .notFound else { return }
     failures.append("In \(subject): \(ResourceKind.stream.problem(error).detail)")

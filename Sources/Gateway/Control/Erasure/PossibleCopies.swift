@@ -22,12 +22,13 @@ struct PossibleCopies {
 
     static func rowStep(ofView name: String) -> String {
       "If a row belongs to this key alone, erase it by its own key with POST "
-        + "/v1/views/\(name):erase. Do not erase a total that others share. \(trimStep(ofView: name))"
+        + "/v1/views/\(name):erase. Do not erase a total that others share. "
+        + trimStep(ofView: name)
     }
 
     static func trimStep(ofView name: String) -> String {
-      "To remove earlier versions of the rows, trim the stream \(name) once its readers have caught "
-        + "up. The current rows stay."
+      "To remove earlier versions of the rows, trim the stream \(name) once its readers have "
+        + "caught up. The current rows stay."
     }
 
     /// No step may destroy anything but the data of the erased keys.
@@ -49,7 +50,7 @@ struct PossibleCopies {
             + "first. \(Self.rowStep(ofView: name)) Erasing a key that has no row still rewrites "
             + "the view's state file and journal."
           : "\(cascade), which retracts the key's records. To remove a row that remains and "
-            + "that nobody else shares, send its own key to POST /v1/views/\(name):erase."
+            + "belongs to this key alone, send its own key to POST /v1/views/\(name):erase."
       case .table:
         "The journal and the state file of its rows can keep the bytes of a deleted row. "
           + "\(cascade) to remove them."
