@@ -306,8 +306,11 @@ package final class ShardOwner: TrimClient, StoppableOwner {
     }
     let owner = Confined(self, to: shard.executor)
     let message = PeerCall.awaitRelease.message(of: shard.id, within: cluster.ownerTerm)
-    cluster.peers.call(former, message, within: cluster.ownerTerm, on: shard.executor) { _ in
-      if case .opening = owner.value.state { owner.value.openLog() }
+    cluster.peers.call(former, message, within: cluster.ownerTerm, on: shard.executor) {
+      [openings] _ in
+      if case .opening = owner.value.state, owner.value.openings == openings {
+        owner.value.openLog()
+      }
     }
   }
 
@@ -316,7 +319,9 @@ package final class ShardOwner: TrimClient, StoppableOwner {
     epoch = services.cluster?.epochs.current ?? services.epoch
     let owner = Confined(self, to: shard.executor)
     let requestedAt = services.time.monotonic
-    services.log.open(shard.id, epoch: epoch, client: self) { result in
+    services.log.open(shard.id, epoch: epoch, client: self) { [openings] result in
+      // The store is about to reopen the log for a later attempt, and would drop the frames that it got meanwhile.
+      guard owner.value.openings == openings else { return }
       owner.value.opened(result, requestedAt: requestedAt)
     }
   }
@@ -332,8 +337,8 @@ package final class ShardOwner: TrimClient, StoppableOwner {
       // The previous owner may still serve reads from memory, so nothing is acknowledged until its lease has expired.
       recovery.hasFormerOwner = false
       let (owner, epoch, later) = (Confined(self, to: shard.executor), epoch, recovery)
-      shard.executor.schedule(after: services.cluster!.ownerTerm) {
-        guard owner.value.epoch == epoch else { return }
+      shard.executor.schedule(after: services.cluster!.ownerTerm) { [openings] in
+        guard owner.value.epoch == epoch, owner.value.openings == openings else { return }
         owner.value.opened(.success(later), requestedAt: requestedAt)
       }
     case .success(let recovery)
@@ -388,9 +393,9 @@ package final class ShardOwner: TrimClient, StoppableOwner {
   /// Reopens the log with a new epoch, because another node has owned the shard since this epoch was claimed.
   private func reopenWithNewEpoch(_ epoch: Epoch) {
     let owner = Confined(self, to: shard.executor)
-    services.cluster!.epochs.raise(above: epoch, on: shard.executor) { raised in
+    services.cluster!.epochs.raise(above: epoch, on: shard.executor) { [openings] raised in
       let owner = owner.value
-      guard case .opening = owner.state else { return }
+      guard case .opening = owner.state, owner.openings == openings else { return }
       switch raised {
       case .success: owner.openLog()
       case .failure(let error):
