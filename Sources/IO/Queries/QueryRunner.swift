@@ -224,7 +224,9 @@ package final class QueryRunner {
   private func scheduleRetry(after delay: Duration, checks: Int = 0) {
     let retry = executor.confine { [weak self] (_: Void) in
       guard let self, retryTimer != nil else { return }
-      guard checks < Self.shortageChecksMax, isShortOfSpace else { return start() }
+      // An erasure advances only while a run exists.
+      let checksMax = query.spec.erasures.pending.isEmpty ? Self.shortageChecksMax : 2
+      guard checks < checksMax, isShortOfSpace else { return start() }
       scheduleRetry(after: Self.shortageInterval, checks: checks + 1)
     }
     retryTimer = executor.schedule(after: delay) { retry(()) }
