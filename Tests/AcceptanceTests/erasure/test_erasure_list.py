@@ -182,6 +182,9 @@ def test_a_corrupt_or_foreign_list_changes_nothing(fresh, tmp_path):
         response = target.request("POST", LIST, text.encode(), {"Content-Type": "application/json"})
         assert response.status == 400 and reason in str(response.json), response
     assert keys_of(target) == ["forgotten", "kept"] and target.get(LIST).json["erasures"] == []
+    intact = server.get(LIST).json
+    assert [target.request("POST", LIST, intact).json["applied"] for _ in range(2)] == [2, 0]
+    assert keys_of(target) == ["kept"]
 
 
 def test_a_year_of_erasures_with_more_keys_than_a_stream_can_have_pending(fresh, tmp_path):
