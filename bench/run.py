@@ -7,7 +7,6 @@
     bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|database-connectors|membership|sql|nexmark|views|own-rows|large-state|tables|tiering
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards|cluster-pools
-    BEFORE=/old/millrace bench/run.sh baseline
     BEFORE=/old/millrace bench/run.sh change [ROW…]   Fails if a row is more than 10 % behind BEFORE
     bench/run.sh headline                             Runs the benchmarks that the docs quote
     bench/run.sh publish                              Regenerates the docs' tables and chart from the saved results
@@ -20,8 +19,7 @@ Environment variables:
     BENCH_RESULTS  Directory for results (default: bench/results)
     MILLRACE       Binary to measure instead of the current build
     BENCH_COMMIT   Commit to record in the results. Results for MILLRACE cannot be published without it.
-    BEFORE         Binary to compare with in change, baseline and pages
-    BEFORE_COMMIT  Commit of that binary, to record in the results
+    BEFORE         Binary to compare with in change
     FILL_GB        Gigabytes to store for the restart and sql benchmarks (default: 10)
     SHORT_STREAMS  Number of streams in the short-streams benchmark (default: 1000000)
     CLUSTER_STREAMS  Number of streams up to which cluster-short-streams goes (default: 4000)
@@ -63,7 +61,6 @@ import sys
 import membership
 import publish
 from harness import (
-    baseline,
     changes,
     cluster,
     compression,
@@ -92,7 +89,7 @@ from harness import (
 
 ALL = (workloads.ALL | realistic.ALL | compression.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL
        | databases.ALL | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | webhook_scaling.ALL
-       | instructions.ALL | baseline.ALL | pools.ALL | sustained_keys.ALL | tiering.ALL | tables.ALL
+       | instructions.ALL | pools.ALL | sustained_keys.ALL | tiering.ALL | tables.ALL
        | large_state.ALL | own_rows.ALL | {"membership": membership.measure})
 
 
@@ -105,7 +102,7 @@ def main() -> int:
     if names == ["publish"]:
         return publish.publish(settings.RESULTS, settings.BENCH.parent, list(ALL))
     if names == ["all"]:
-        names = [name for name in ALL if settings.BEFORE or name not in baseline.ALL]
+        names = list(ALL)
     if not names or any(name not in ALL for name in names):
         print(__doc__, file=sys.stderr)
         return 2

@@ -10,7 +10,7 @@ import pytest
 
 BENCH = pathlib.Path(__file__).resolve().parents[2] / "bench"
 PUBLISH = "import pathlib, sys, publish; root = pathlib.Path(sys.argv[1]); exit(publish.publish(root / 'r', root, []))"
-SETUP = {"commit": "0123abcd", "before_commit": "", "hardware": "Machine: test.", "runs": 3, "seconds": 2,
+SETUP = {"commit": "0123abcd", "hardware": "Machine: test.", "runs": 3, "seconds": 2,
          "environment": {"BENCH_RUNS": "3"}, "peers": {"nats-server": "2.15.1"}}
 BATCH_RATES = {"millrace, 1 loop": 800_000, "millrace, 2 loops": 1_000_000, "JetStream R1 default": 500_000,
                "JetStream R1 always": 20_000}

@@ -42,9 +42,6 @@ def count(server: Any, is_loaded: bool) -> tuple[int, float]:
 def measure() -> Report:
     report = Report(f"User instructions per durable append of 1 KiB, {CONNECTIONS} connections")
     servers: dict[str, Any] = {"millrace": Millrace, "Redis XADD always": Redis}
-    if settings.BEFORE:
-        servers["BEFORE"] = lambda: Millrace(binary=settings.BEFORE)
-        report.uses_before = True
     for label, make in servers.items():
         idle, _ = count(make(), is_loaded=False)
         loaded, appends = count(make(), is_loaded=True)

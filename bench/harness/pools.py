@@ -89,14 +89,8 @@ def add_table(report: Report, title: str, results: dict[str, dict[str, float]]) 
         [[label, *map(number, result.values())] for label, result in results.items()])
 
 
-def without_pools(report: Report) -> Nodes:
-    if not settings.BEFORE:
-        return Nodes("--pools", "manual")
-    report.uses_before = True
-    nodes = Nodes()
-    for node in nodes.nodes:
-        node.binary = settings.BEFORE
-    return nodes
+def without_pools() -> Nodes:
+    return Nodes("--pools", "manual")
 
 
 def creation(report: Report) -> None:
@@ -108,7 +102,7 @@ def creation(report: Report) -> None:
             results[f"{label}, {clients}"] = run_clients(
                 nodes, new_stream, f"run{len(results)}-", clients, seconds=2 * settings.SECONDS)
 
-    with without_pools(report) as nodes:
+    with without_pools() as nodes:
         measure("without pools", nodes)
     with Nodes() as nodes:
         measure("pools", nodes)
@@ -185,7 +179,7 @@ def churn(report: Report) -> None:
 def busy(report: Report) -> None:
     labels = ["8 shards, without pools", "8 shards, with pools"]
     for _, label in itertools.product(range(settings.RUNS), labels):
-        with without_pools(report) if label == labels[0] else Nodes() as nodes, nodes.streams(1, shards=8):
+        with without_pools() if label == labels[0] else Nodes() as nodes, nodes.streams(1, shards=8):
             report.data.setdefault(label, []).append(loads.load(
                 "append-http1", cores=settings.BOTH_CORES, port=nodes.ports, pids=nodes.pids, path=loads.APPEND,
                 streams=1, connections=256, seconds=settings.SECONDS))

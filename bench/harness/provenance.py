@@ -17,8 +17,6 @@ SETTING_PREFIXES = ("BENCH_RUNS", "BENCH_SECONDS", "FILL_GB", "SHORT_STREAMS", "
 
 class Provenance(TypedDict):
     commit: str
-    before_commit: str
-    """Empty unless the benchmark also measured the build in BEFORE."""
     hardware: str
     runs: int
     seconds: float
@@ -75,10 +73,9 @@ def peer_versions(text: str) -> dict[str, str]:
     return {name: version() for name, (pattern, version) in peers.items() if re.search(pattern, text)}
 
 
-def describe(text: str, uses_before: bool) -> Provenance:
+def describe(text: str) -> Provenance:
     """Describes the current run. `text` is the report, which names the other systems that took part."""
     return Provenance(
-        commit=commit(), before_commit=abbreviated(os.environ.get("BEFORE_COMMIT", UNKNOWN)) if uses_before else "",
-        hardware=machine.hardware(), runs=settings.RUNS, seconds=settings.SECONDS,
+        commit=commit(), hardware=machine.hardware(), runs=settings.RUNS, seconds=settings.SECONDS,
         environment={name: value for name, value in sorted(os.environ.items()) if name.startswith(SETTING_PREFIXES)},
         peers=peer_versions(text))

@@ -1,5 +1,4 @@
 """Workloads that resemble production traffic: tokens, record keys, idempotency keys and default JSON pages."""
-import contextlib
 import functools
 from dataclasses import dataclass
 from typing import Any
@@ -111,26 +110,15 @@ def read_pages(server: Any, records: int = PAGE_RECORDS, passes: int = 1) -> dic
 
 def pages() -> Report:
     report = Report(f"Default JSON pages of {PAGE_RECORD_BYTES} B records from {SHARDS} shards, one connection")
-    with contextlib.ExitStack() as stack:
-        servers = {"millrace": stack.enter_context(Millrace())}
-        if settings.BEFORE:
-            servers["BEFORE"] = stack.enter_context(Millrace(binary=settings.BEFORE, port=settings.BEFORE_PORT))
-        for label, server in servers.items():
-            fill_for_pages(server)
-            report.keep(label, [])
-        for _ in range(settings.RUNS):
-            for label, server in servers.items():
-                report.data[label].append(read_pages(server, passes=3))
+    with Millrace() as server:
+        fill_for_pages(server)
+        report.keep("millrace", [read_pages(server, passes=3) for _ in range(settings.RUNS)])
     report.lines += [f"Each run reads {PAGE_RECORDS:,} records with keys three times, from the page cache.", ""]
     report.table(["", "records/s", "min–max", "records/CPU-second", "MB/s"], [
         [label, number(median(runs, "records_per_second")),
          "–".join(number(extreme(run["records_per_second"] for run in runs)) for extreme in (min, max)),
          number(median(runs, "records_per_server_second")), number(median(runs, "megabytes_per_second"))]
         for label, runs in report.data.items()])
-    if settings.BEFORE:
-        report.uses_before = True
-        ratio = report.ratio("millrace", "BEFORE", "records_per_second")
-        report.lines += [f"This build reads at {ratio:.2f} × BEFORE.", ""]
     return report
 
 

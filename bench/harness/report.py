@@ -35,7 +35,6 @@ class Report:
     lines: list[str] = field(default_factory=list)
     data: dict[str, list[dict]] = field(default_factory=dict)
     verdicts: list[tuple[str, str, str, bool]] = field(default_factory=list)
-    uses_before: bool = False
 
     def keep(self, label: str, runs: list[dict]) -> None:
         self.data[label] = runs
@@ -87,7 +86,7 @@ class Report:
         return sum(not reached for *_, reached in self.verdicts)
 
     def setup(self) -> provenance.Provenance:
-        return provenance.describe("\n".join([self.title, *self.data, *self.lines]), self.uses_before)
+        return provenance.describe("\n".join([self.title, *self.data, *self.lines]))
 
     def markdown(self, name: str) -> str:
         peers = ", ".join(f"{peer} {version}" for peer, version in self.setup()["peers"].items())

@@ -4,7 +4,6 @@ import time
 from functools import partial
 from typing import Any
 
-from harness import settings
 from harness.interleave import Contender, interleave
 from harness.report import Report, median
 from harness.servers import call
@@ -74,9 +73,6 @@ def scaling() -> Report:
         *((f"one of {count:,} endpoints", Webhooks, partial(one_match, count)) for count in (10, 10_000)),
         *((f"appends of {count:,}", Webhooks, partial(backlog, count, 1)) for count in (10, 10_000)),
         ("batches of 100", Webhooks, partial(backlog, 1000, 100))]
-    if settings.BEFORE:
-        report.uses_before = True
-        contenders.append(("earlier build", lambda: Webhooks(binary=settings.BEFORE), partial(backlog, 10, 1)))
     interleave(report, contenders)
     report.table(["", "CPU time per record"], [
         [label, f"{median(report.data[label], 'cpu_us'):.0f} µs"] for label, _, _ in contenders])
@@ -86,9 +82,6 @@ def scaling() -> Report:
                  report.ratio("appends of 10,000", "appends of 10", "cpu_us"), most=1.2)
     report.check("batches, × the records per second of single deliveries",
                  report.ratio("batches of 100", "appends of 10", "records_per_second"), least=5)
-    if settings.BEFORE:
-        report.check("single deliveries, × the cost in the earlier build",
-                     report.ratio("appends of 10", "earlier build", "cpu_us"), most=1.05)
     return report
 
 

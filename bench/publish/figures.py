@@ -32,9 +32,7 @@ def section(benchmark: Benchmark) -> str:
     setup = benchmark.setup
     command = " ".join(
         [*(f"{name}={value}" for name, value in setup["environment"].items()), "bench/run.sh", benchmark.name])
-    before = f", with a build of commit `{setup['before_commit']}` in `BEFORE`" if setup["before_commit"] else ""
-    lines = [f"## {benchmark.title}", "", f"`{command}`{before}", "", *benchmark.tables,
-             *verdict_table(benchmark.verdicts)]
+    lines = [f"## {benchmark.title}", "", f"`{command}`", "", *benchmark.tables, *verdict_table(benchmark.verdicts)]
     return "\n".join(lines).rstrip() + "\n"
 
 
