@@ -1,4 +1,7 @@
 // Closed-loop append load over HTTP/1.1 or RESP: each connection waits for a response before it sends the next request.
+//
+// With the option `rate`, requests follow a schedule and use any idle connection. Latency then counts from the
+// scheduled time, so it includes the wait for a connection and avoids coordinated omission.
 import Glibc
 
 enum ResponseStatus {
@@ -50,6 +53,9 @@ struct ClosedLoop<Framing: ResponseFraming> {
   private let poller = Poller()
   private var connections: [Connection] = []
   private var nextStream = 0
+  private var schedule: Schedule?
+  /// The connections that wait for the schedule.
+  private var idle: [Int] = []
 
   private var started = 0
   private var responses = 0
@@ -84,17 +90,34 @@ struct ClosedLoop<Framing: ResponseFraming> {
     var window = Window(options)
     let limited = requestsMax != .max
     if limited { window = .opened(options) }
+    let timerIndex = connections.count
+    if case let rate = options.integer("rate", 0), rate != 0 {
+      guard !limited else { fail("--rate cannot be combined with --requests") }
+      let schedule = Schedule(rate: rate, endsAt: window.endsAt)
+      poller.add(schedule.timer, index: timerIndex)
+      self.schedule = schedule
+    }
     time = now()
-    for index in connections.indices { start(index) }
+    for index in connections.indices { release(index) }
     while true {
       _ = poller.wait(milliseconds: 100) { index, isWritable in
-        if isWritable { send(index) } else { receive(index) }
+        if index == timerIndex {
+          schedule?.clearTimer()
+        } else if isWritable {
+          send(index)
+        } else {
+          receive(index)
+        }
       }
       time = now()
+      while !idle.isEmpty, let dueAt = schedule?.takeDue(at: time) {
+        start(idle.removeLast(), at: dueAt)
+      }
       if limited {
         if responses >= requestsMax { break }
       } else if time >= window.endsAt {
-        break
+        // Every scheduled request counts, because the unfinished ones may be the slowest.
+        if schedule == nil || idle.count == connections.count { break }
       } else if window.opens(at: time) {
         responses = 0
         rejected = 0
@@ -114,7 +137,12 @@ struct ClosedLoop<Framing: ResponseFraming> {
     return report
   }
 
-  private mutating func start(_ index: Int) {
+  /// Makes a connection available for the next request.
+  private mutating func release(_ index: Int) {
+    if schedule == nil { start(index, at: time) } else { idle.append(index) }
+  }
+
+  private mutating func start(_ index: Int, at startedAt: UInt64) {
     guard started < requestsMax else { return }
     started += 1
     if let position = template.digitsAt {
@@ -134,7 +162,7 @@ struct ClosedLoop<Framing: ResponseFraming> {
     if keys > 0 { drawKeys(connections[index].request) }
     if let position = template.uniqueAt { writeUnique(connections[index].request + position) }
     connections[index].sent = 0
-    connections[index].startedAt = time
+    connections[index].startedAt = startedAt
     send(index)
   }
 
@@ -209,7 +237,7 @@ struct ClosedLoop<Framing: ResponseFraming> {
       // In a run with a fixed number of requests, a rejected request is retried.
       if requestsMax != .max { started -= 1 }
     }
-    start(index)
+    release(index)
   }
 
   private mutating func reconnect(_ index: Int) {
@@ -220,6 +248,7 @@ struct ClosedLoop<Framing: ResponseFraming> {
     connections[index].received = 0
     connections[index].isWriting = false
     poller.add(connections[index].descriptor, index: index)
-    start(index)
+    guard !idle.contains(index) else { return }
+    start(index, at: schedule == nil ? time : connections[index].startedAt)
   }
 }

@@ -114,7 +114,7 @@ final class Poller {
   }
 }
 
-/// Reads the CPU time and memory of other processes from /proc.
+/// Reads the CPU time, memory and disk writes of other processes from /proc.
 enum ProcessUsage {
   /// Returns the user and system time of all threads, including exited ones, with a resolution of 0.01 s.
   static func cpuSeconds(_ processes: [Int]) -> Double {
@@ -137,6 +137,18 @@ enum ProcessUsage {
         fail("process \(process) no longer exists")
       }
       bytes += pages * Int(sysconf(CInt(_SC_PAGESIZE)))
+    }
+    return bytes
+  }
+
+  /// Returns the bytes that the processes have written to storage, or nil if the kernel does not disclose them.
+  static func diskBytes(_ processes: [Int]) -> Int? {
+    var bytes = 0
+    for path in processes.map({ "/proc/\($0)/io" }) {
+      guard access(path, R_OK) == 0 else { return nil }
+      let words = contents(path).split(whereSeparator: \.isWhitespace)
+      guard let name = words.firstIndex(of: "write_bytes:") else { return nil }
+      bytes += Int(words[name + 1])!
     }
     return bytes
   }
@@ -167,6 +179,7 @@ struct Window {
   private var openedAt: UInt64 = 0
   private var serverBefore = 0.0
   private var ownBefore = 0.0
+  private var diskBytesBefore: Int?
 
   init(_ options: Options) {
     processes = options.processes()
@@ -193,15 +206,20 @@ struct Window {
     isOpen = true
     openedAt = time
     serverBefore = ProcessUsage.cpuSeconds(processes)
+    diskBytesBefore = ProcessUsage.diskBytes(processes)
     ownBefore = ProcessUsage.ownSeconds()
   }
 
-  /// Adds the elapsed time and the CPU times to `report`, and returns the elapsed time and the server's CPU time.
+  /// Adds the period and its resource usage to `report`, and returns the elapsed time and the server's CPU time.
   func close(into report: inout Report) -> (seconds: Double, serverSeconds: Double) {
     guard isOpen else { fail("the run ended while it waited in its warm-up; raise --seconds") }
     let seconds = Double(now() - openedAt) / 1e9
     let server = ProcessUsage.cpuSeconds(processes) - serverBefore
+    report.add("started_at_seconds", Double(openedAt) / 1e9)
     report.add("seconds", seconds)
+    if let diskBytesBefore, let diskBytes = ProcessUsage.diskBytes(processes) {
+      report.add("disk_bytes", diskBytes - diskBytesBefore)
+    }
     report.add("server_cpu_seconds", server)
     report.add("load_cpu_seconds", ProcessUsage.ownSeconds() - ownBefore)
     return (seconds, server)

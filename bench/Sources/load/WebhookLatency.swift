@@ -1,4 +1,5 @@
 // Appends at a fixed rate, and measures the time from each scheduled append to its webhook delivery.
+// Optional live readers of the stream and of a view are timed in the same way.
 //
 // The appender and the receiver share one process, so the timestamps in records need no clock synchronisation.
 import CLinux
@@ -138,9 +139,42 @@ private struct Appender {
   }
 }
 
+/// The live readers that the options `stream-readers`, `stream-path`, `view-readers` and `view-path` describe.
+private struct ReaderGroups {
+  private var groups: [(name: String, readers: Readers)] = []
+
+  init(_ options: Options) {
+    for (name, greeting) in [("stream", "event: open"), ("view", "event: ready")] {
+      guard case let count = options.integer("\(name)-readers", 0), count > 0 else { continue }
+      let (port, path) = (options.integer("port"), options.text("\(name)-path"))
+      groups.append((name, Readers(count: count, port: port, path: path, greeting: greeting)))
+    }
+  }
+
+  var isEmpty: Bool { groups.isEmpty }
+
+  mutating func receive() {
+    for index in groups.indices { groups[index].readers.receive(milliseconds: 0) }
+  }
+
+  mutating func resetLatency() {
+    for index in groups.indices { groups[index].readers.latency = Histogram() }
+  }
+
+  /// Returns the number of readers that have not received each appended record exactly once.
+  func incomplete(appended: Int) -> Int {
+    groups.reduce(0) { $0 + $1.readers.incomplete(published: appended) }
+  }
+
+  func addLatency(to report: inout Report) {
+    for (name, readers) in groups { report.add(name, readers.latency) }
+  }
+}
+
 enum WebhookLatency {
   static func run(_ options: Options) -> Report {
     var receiver = Receiver(port: options.integer("receiver-port"))
+    var readers = ReaderGroups(options)
     var appender = Appender(options)
     let interval = UInt64(1e9 / Double(options.integer("rate")))
     let poller = Poller()
@@ -151,7 +185,9 @@ enum WebhookLatency {
       poller.add(descriptor, index: firstAppender + index)
     }
     func pollOnce(milliseconds: CInt) {
-      _ = poller.wait(milliseconds: milliseconds) { index, _ in
+      readers.receive()
+      // The readers have their own pollers, so waiting here would add to their latency.
+      _ = poller.wait(milliseconds: readers.isEmpty ? milliseconds : 0) { index, _ in
         if index >= firstAppender {
           appender.receive(index - firstAppender)
         } else if index == Int(receiver.listener) {
@@ -171,6 +207,7 @@ enum WebhookLatency {
       if window.opens(at: time) {
         receiver.latency = Histogram()
         appender.latency = Histogram()
+        readers.resetLatency()
       }
       // Measure from the scheduled time, not the send time, to avoid coordinated omission.
       while time >= dueAt, appender.append(dueAt: dueAt) { dueAt += interval }
@@ -181,14 +218,17 @@ enum WebhookLatency {
     let (seconds, server) = window.close(into: &report)
     report.add("deliveries_per_second", Double(receiver.latency.count) / seconds)
     report.add("deliveries_per_server_second", Double(receiver.latency.count) / server)
-    report.add("latency", receiver.latency)
-    report.add("append", appender.latency)
     let deadline = now() + 10_000_000_000
-    while receiver.deliveries - receiver.repeats < appender.appended || !appender.isIdle,
+    while receiver.deliveries - receiver.repeats < appender.appended || !appender.isIdle
+      || readers.incomplete(appended: appender.appended) > 0,
       now() < deadline
     {
       pollOnce(milliseconds: 10)
     }
+    report.add("latency", receiver.latency)
+    report.add("append", appender.latency)
+    readers.addLatency(to: &report)
+    report.add("incomplete_readers", readers.incomplete(appended: appender.appended))
     report.add("appended", appender.appended)
     report.add("undelivered", appender.appended - (receiver.deliveries - receiver.repeats))
     report.add("repeats", receiver.repeats)
