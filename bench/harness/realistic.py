@@ -25,6 +25,8 @@ class Headers:
 
 
 ALL_HEADERS = Headers(token=True, record_key=True, idempotency_key=True)
+TARGETS = {"token": 0.85, "Record-Key": 0.85, "all three": 0.65}
+"""The minimum throughput of each variant, as a ratio to plain appends."""
 
 
 def create_token(server: Any) -> str:
@@ -55,10 +57,12 @@ def append(server: Any, headers: Headers, connections: int) -> dict[str, Any]:
 
 def appends() -> Report:
     report = Report(f"Durable appends of 1 KiB to {SHARDS} shards with a token, a record key and an idempotency key")
-    variants = {
-        64: {"plain": Headers(), "token": Headers(token=True), "Record-Key": Headers(record_key=True),
-             "Idempotency-Key": Headers(idempotency_key=True), "all three": ALL_HEADERS},
-        256: {"plain": Headers(), "all three": ALL_HEADERS}}
+    parts = settings.parts("REALISTIC_PARTS", ["each", "all"])
+    each = {"token": Headers(token=True), "Record-Key": Headers(record_key=True),
+            "Idempotency-Key": Headers(idempotency_key=True)} if "each" in parts else {}
+    together = {"all three": ALL_HEADERS} if "all" in parts else {}
+    variants = {connections: {"plain": Headers()} | (each if connections == 64 else {}) | together
+                for connections in settings.integers("APPEND_CONNECTIONS", "64,256")}
     interleave(report, [
         (f"{name}, {connections}", Millrace, functools.partial(append, headers=headers, connections=connections))
         for connections, named in variants.items() for name, headers in named.items()])
@@ -66,10 +70,10 @@ def appends() -> Report:
         f"The number in each label is the number of connections. Each record has one of {KEYS:,} keys, and each "
         "idempotency key is new.", ""]
     for connections, named in variants.items():
-        report.rates([f"{name}, {connections}" for name in named], f"plain, {connections}")
-        for name in [name for name in list(named)[1:] if not named[name].idempotency_key]:
+        report.rates([f"{name}, {connections}" for name in named], f"plain, {connections}", detailed=True)
+        for name in [name for name in named if name in TARGETS]:
             ratio = report.ratio(f"{name}, {connections}", f"plain, {connections}", "answers_per_second")
-            report.check(f"{name}, {connections} connections, × plain", ratio, least=0.85)
+            report.check(f"{name}, {connections} connections, × plain", ratio, least=TARGETS[name])
     return report
 
 

@@ -49,11 +49,17 @@ class Report:
         self.lines += ["| " + " | ".join(row) + " |" for row in rows]
         self.lines.append("")
 
-    def rates(self, labels: list[str], base: str | None, records: bool = False) -> None:
-        """Answers or records a second, the server's CPU and latency; ratios to `base`."""
+    def rates(self, labels: list[str], base: str | None, records: bool = False, detailed: bool = False) -> None:
+        """Answers or records a second, the server's CPU and latency; ratios to `base`.
+
+        `detailed` adds p99.9 and the disk bytes per append.
+        """
         key = "records_per_second" if records else "answers_per_second"
         unit = "records" if records else "responses"
-        head = ["", f"{unit}/s", "min–max", "p50", "p99", "max", "server CPU", f"{unit}/CPU-second"]
+        quantiles = ["p50", "p99", "p99.9", "max"] if detailed else ["p50", "p99", "max"]
+        head = ["", f"{unit}/s", "min–max", *quantiles, "server CPU", f"{unit}/CPU-second"]
+        if detailed:
+            head.append("disk bytes/append")
         if base:
             head.append(f"× {base}")
         rows = []
@@ -65,9 +71,12 @@ class Report:
             row = [
                 label, number(rate),
                 f"{number(min(r[key] for r in runs))}–{number(max(r[key] for r in runs))}",
-                *(micros(median(runs, f"latency_{q}_us")) if has_latency else ""
-                  for q in ("p50", "p99", "max")),
+                *(micros(median(runs, f"latency_{q.replace('.', '')}_us")) if has_latency else ""
+                  for q in quantiles),
                 f"{cpu * 100:.0f} %", number(rate / cpu) if cpu else ""]
+            if detailed:
+                written = [r["disk_bytes"] / (r[key] * r["seconds"]) for r in runs if "disk_bytes" in r]
+                row.append(f"{statistics.median(written):,.0f}" if written else "")
             if base:
                 row.append(f"{rate / median(self.data[base], key):.2f}")
             rows.append(row)

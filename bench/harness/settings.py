@@ -2,6 +2,7 @@
 import os
 import pathlib
 import tempfile
+from collections.abc import Collection
 
 BENCH = pathlib.Path(__file__).resolve().parent.parent
 RESULTS = pathlib.Path(os.environ.get("BENCH_RESULTS", BENCH / "results"))
@@ -19,6 +20,14 @@ CURRENT_REDIS = BENCH / ".venv/redis/bin/redis-server"
 REDIS = str(CURRENT_REDIS) if CURRENT_REDIS.exists() else "redis-server"
 SERVER_CORE, LOAD_CORE = "0", "1"
 BOTH_CORES = f"{SERVER_CORE},{LOAD_CORE}"
+
+
+def parts(name: str, known: Collection[str]) -> list[str]:
+    """Returns the comma-separated names in an environment variable, or all known ones. Exits on an unknown name."""
+    chosen = os.environ[name].split(",") if name in os.environ else list(known)
+    if unknown := [part for part in chosen if part not in known]:
+        raise SystemExit(f"{name} has the unknown part {unknown[0]!r}. Choose from: {', '.join(known)}.")
+    return chosen
 
 
 def integers(name: str, default: str) -> list[int]:

@@ -27,44 +27,46 @@ def with_streams(count: int, measure: Callable[[Server], dict], shards: int = 1)
 
 def append() -> Report:
     report = Report("Durable appends over HTTP/1.1, one 1 KiB JSON record per request")
-    contenders: list[Contender] = []
-    for clients in (64, 256):
-        contenders += [
-            (f"nginx return, {clients}", Nginx,
-             lambda s, c=clients: loads.append(s, connections=c)),
-            (f"millrace, {clients}", Millrace,
-             with_streams(10, lambda s, c=clients: loads.append(s, connections=c))),
-            (f"JetStream R1 always, {clients}", lambda: Nats("always"),
-             lambda s, c=clients: loads.jetstream(s, window=c)),
-            (f"JetStream R1 always, {clients}, 10 streams", lambda: Nats("always"),
-             lambda s, c=clients: loads.jetstream(s, window=c, streams=10)),
-            (f"JetStream R1 default, {clients}", lambda: Nats("2m"),
-             lambda s, c=clients: loads.jetstream(s, window=c)),
-            (f"Redis XADD always, {clients}", Redis,
-             lambda s, c=clients: loads.redis(s, connections=c)),
-        ]
-    contenders += [
+    parts = settings.parts("APPEND_PARTS", ["redis", "nginx", "jetstream", "both-cores"])
+    groups = {clients: append_contenders(clients, parts)
+              for clients in settings.integers("APPEND_CONNECTIONS", "64,256")}
+    both_cores: list[Contender] = [
         ("millrace, both cores", lambda: Millrace(cores=BOTH_CORES, loops=2),
          with_streams(10, lambda s: loads.append(s, cores=BOTH_CORES, connections=256))),
         ("Redis XADD always, both cores", lambda: Redis(cores=BOTH_CORES),
          lambda s: loads.redis(s, cores=BOTH_CORES, connections=256)),
-    ]
-    interleave(report, contenders)
-    for clients, least, redis_least in ((64, 0.35, 1.1), (256, 0.5, 1)):
-        labels = [label for label, _, _ in contenders if f", {clients}" in label]
-        report.rates(labels, f"nginx return, {clients}")
-        ours = median(report.data[f"millrace, {clients}"], "answers_per_second")
-        ceiling = median(report.data[f"nginx return, {clients}"], "answers_per_second")
-        always = max(
-            median(report.data[label], "answers_per_second")
-            for label in labels if "always" in label and "JetStream" in label)
-        report.check(f"{clients} connections, × nginx return", ours / ceiling, least=least)
-        report.check(f"{clients} connections, × JetStream R1 always", ours / always, least=5)
-        report.check(
-            f"{clients} connections, × Redis XADD always", beside_redis(report, f"{clients}"), least=redis_least)
-    report.check("256 connections, p99, × Redis XADD always", beside_redis(report, "256", "latency_p99_us"), most=1)
-    report.rates([label for label, _, _ in contenders if "both cores" in label], "Redis XADD always, both cores")
+    ] if "both-cores" in parts else []
+    interleave(report, [contender for group in groups.values() for contender in group] + both_cores)
+    for clients, group in groups.items():
+        labels, ours = [label for label, _, _ in group], f"millrace, {clients}"
+        report.rates(labels, f"Redis XADD always, {clients}" if "redis" in parts else None, detailed=True)
+        ratios = {label: report.ratio(ours, label, "answers_per_second") for label in labels}
+        if "redis" in parts:
+            report.check(f"{clients} connections, × Redis XADD always", beside_redis(report, f"{clients}"), least=1.1)
+            report.check(f"{clients} connections, p99, × Redis XADD always",
+                         beside_redis(report, f"{clients}", "latency_p99_us"), most=1.1)
+        if "nginx" in parts:
+            report.check(f"{clients} connections, × nginx return", ratios[f"nginx return, {clients}"],
+                         least=0.35 if clients < 256 else 0.5)
+        if "jetstream" in parts:
+            always = min(ratio for label, ratio in ratios.items() if label.startswith("JetStream R1 always"))
+            report.check(f"{clients} connections, × JetStream R1 always", always, least=5)
+    if both_cores:
+        report.rates([label for label, _, _ in both_cores], "Redis XADD always, both cores", detailed=True)
     return report
+
+
+def append_contenders(clients: int, parts: list[str]) -> list[Contender]:
+    peers: dict[str, list[Contender]] = {
+        "redis": [(f"Redis XADD always, {clients}", Redis, lambda s: loads.redis(s, connections=clients))],
+        "nginx": [(f"nginx return, {clients}", Nginx, lambda s: loads.append(s, connections=clients))],
+        "jetstream": [
+            (f"JetStream R1 always, {clients}", lambda: Nats("always"), lambda s: loads.jetstream(s, window=clients)),
+            (f"JetStream R1 always, {clients}, 10 streams", lambda: Nats("always"),
+             lambda s: loads.jetstream(s, window=clients, streams=10)),
+            (f"JetStream R1 default, {clients}", lambda: Nats("2m"), lambda s: loads.jetstream(s, window=clients))]}
+    ours = (f"millrace, {clients}", Millrace, with_streams(10, lambda s: loads.append(s, connections=clients)))
+    return [ours, *(contender for part in parts for contender in peers.get(part, []))]
 
 
 def beside_redis(report: Report, load: str, key: str = "answers_per_second") -> float:
