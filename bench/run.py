@@ -3,6 +3,7 @@
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
     bench/run.sh realistic-append|sustained-keys|keyed-batch|pages|compression|append-instructions
+    bench/run.sh background|application
     bench/run.sh pull|consume-sse|webhooks|webhook-scaling|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams
     bench/run.sh connectors|database-connectors|membership|sql|nexmark|views|own-rows|large-state|tables|tiering
@@ -21,6 +22,14 @@ Environment variables:
     BENCH_COMMIT   Commit to record in the results. Results for MILLRACE cannot be published without it.
     BEFORE         Binary to compare with in change
     FILL_GB        Gigabytes to store for the restart and sql benchmarks (default: 10)
+    APPEND_PARTS        Comparisons in the append benchmark (default: redis,nginx,jetstream,both-cores)
+    APPEND_CONNECTIONS  Numbers of connections in append and realistic-append (default: 64,256)
+    REALISTIC_PARTS     Whether realistic-append sends each header alone, or all together (default: each,all)
+    BACKGROUND_PARTS      Parts of the background benchmark to run (default: backup,upload,erasure,sql,view)
+    BACKGROUND_RATE       Its appends per second (default: half of the measured maximum)
+    BACKGROUND_UPLOAD_MB  Backlog of its upload part (default: 150 × (BENCH_SECONDS + 2))
+    APPLICATION_RATE     Appends per second in the application benchmark (default: 30)
+    APPLICATION_READERS  Its number of live readers (default: 1000)
     SHORT_STREAMS  Number of streams in the short-streams benchmark (default: 1000000)
     CLUSTER_STREAMS  Number of streams up to which cluster-short-streams goes (default: 4000)
     CLUSTER_SHARDS   Numbers of shards in the cluster benchmark (default: 1,8,64)
@@ -61,6 +70,8 @@ import sys
 import membership
 import publish
 from harness import (
+    application,
+    background,
     changes,
     cluster,
     compression,
@@ -90,7 +101,7 @@ from harness import (
 ALL = (workloads.ALL | realistic.ALL | compression.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL
        | databases.ALL | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | webhook_scaling.ALL
        | instructions.ALL | pools.ALL | sustained_keys.ALL | tiering.ALL | tables.ALL
-       | large_state.ALL | own_rows.ALL | {"membership": membership.measure})
+       | large_state.ALL | own_rows.ALL | background.ALL | application.ALL | {"membership": membership.measure})
 
 
 def main() -> int:

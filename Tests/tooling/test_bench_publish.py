@@ -53,6 +53,18 @@ def test_a_subset_and_an_unknown_benchmark_are_published(root):
     assert [width / widths[0] for width in widths] == pytest.approx([1, 0.02, 0.5], abs=0.001)
 
 
+def test_the_summary_has_the_background_and_application_latencies(root):
+    alone = {"answers_per_second": 12_000, "latency_p50_us": 1000, "latency_p99_us": 2000}
+    save(root, "background", {"none": [alone], "sql": [alone | {"latency_p99_us": 3000}]})
+    receipts = {"append": 1000, "stream": 2000, "view": 3000, "latency": 4000}
+    save(root, "application", {"millrace": [
+        {f"{name}_{quantile}_us": value for name, value in receipts.items() for quantile in ("p50", "p99")}]})
+    assert publish(root).returncode == 0
+    page = (root / "docs/performance.md").read_text()
+    assert "Alone: p50 1.0 ms, p99 2.0 ms<br>SQL scan: p50 1.0 ms, p99 3.0 ms |" in page
+    assert "Reader of the view: p50 3.0 ms, p99 3.0 ms<br>Webhook: p50 4.0 ms" in page
+
+
 def test_only_the_separate_runs_of_the_previous_page_are_kept(root):
     figures, separate = root / "bench/figures.md", "\n## Separate runs\n\n### Pools\n"
     figures.write_text("## Outdated\n" + separate)

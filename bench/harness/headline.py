@@ -1,4 +1,4 @@
-"""The set of benchmarks behind docs/performance.md and the README, sized to finish in about a quarter of an hour."""
+"""The set of benchmarks behind docs/performance.md and the README, sized to finish in about an hour and a half."""
 import os
 import subprocess
 import sys
@@ -6,29 +6,35 @@ import time
 
 from harness import settings
 
-DEFAULTS = {"BENCH_RUNS": "3", "BENCH_SECONDS": "2"}
+SECONDS_MIN = 15
+"""Shorter runs mostly measure a fresh server, before its checkpoints have reached a steady state."""
+DEFAULTS = {"BENCH_RUNS": "3", "BENCH_SECONDS": str(SECONDS_MIN)}
 BENCHMARKS: dict[str, tuple[int, dict[str, str]]] = {
-    "append": (145, {}),
-    "realistic-append": (70, {}),
-    "latency": (50, {}),
+    "append": (690, {}),
+    "realistic-append": (345, {}),
+    "background": (430, {}),
+    "application": (55, {}),
+    "latency": (245, {}),
     "catchup": (20, {}),
     "pages": (25, {}),
-    "compression": (20, {}),
-    "keyed-batch": (25, {}),
-    "batch": (80, {}),
-    "webhooks": (85, {}),
-    "fanout": (100, {"FANOUT_READERS": "2000"}),
-    "cluster": (190, {"CLUSTER_SHARDS": "1,8", "CLUSTER_BATCHES": "64"}),
-    "http2": (80, {}),
-    "sql": (55, {"SQL_PARTS": "scan,latency"}),
+    "compression": (140, {}),
+    "keyed-batch": (105, {}),
+    "batch": (355, {}),
+    "webhooks": (320, {}),
+    "fanout": (450, {"FANOUT_READERS": "2000"}),
+    "cluster": (850, {"CLUSTER_SHARDS": "1,8", "CLUSTER_BATCHES": "64"}),
+    "http2": (390, {}),
+    "sql": (135, {"SQL_PARTS": "scan,latency"}),
     "idle": (20, {"BENCH_RUNS": "1"}),
-    "restart": (30, {"FILL_GB": "5"}),
+    "restart": (70, {"FILL_GB": "5"}),
 }
 """By name: the estimated seconds on an idle machine with `DEFAULTS`, and the settings that shorten the benchmark."""
 
 
 def run() -> int:
     """Runs each benchmark in its own process, because settings are read on import. A failure does not end the set."""
+    if (seconds := float(os.environ.get("BENCH_SECONDS", SECONDS_MIN))) < SECONDS_MIN:
+        sys.exit(f"BENCH_SECONDS is {seconds:g}, but headline runs last at least {SECONDS_MIN} s. Raise or unset it.")
     failed = []
     for position, (name, (estimate, shortened)) in enumerate(BENCHMARKS.items(), 1):
         print(f"{position}/{len(BENCHMARKS)}: {name}, about {estimate} s", file=sys.stderr, flush=True)

@@ -11,7 +11,7 @@ UNKNOWN = "unknown"
 MODIFIED = "-modified"
 SERVER_SOURCES = ["Sources", "Package.swift"]
 SETTING_PREFIXES = ("BENCH_RUNS", "BENCH_SECONDS", "FILL_GB", "SHORT_STREAMS", "CLUSTER_", "FANOUT_", "SQL_",
-                    "NEXMARK_", "VIEW_", "TIER_", "TABLE_")
+                    "NEXMARK_", "VIEW_", "TIER_", "TABLE_", "APPEND_", "REALISTIC_", "BACKGROUND_", "APPLICATION_")
 """The environment variables that change a workload. Ports and paths are not recorded."""
 
 

@@ -25,10 +25,11 @@ class Server:
     """A process with a port and a directory; `with Server() as server:` starts and stops it."""
 
     label = ""
+    parent_directory = settings.DATA
 
     def __init__(self, port: int, cores: str = settings.SERVER_CORE):
         self.port, self.cores = port, cores
-        self.directory = tempfile.mkdtemp(prefix="millrace-bench-", dir=settings.DATA)
+        self.directory = tempfile.mkdtemp(prefix="millrace-bench-", dir=self.parent_directory)
         self.process: subprocess.Popen | None = None
 
     def command(self) -> list[str]:

@@ -39,8 +39,8 @@ EVERY_EVENT = "mark LIKE 'T%' AND length(text) > 100"
 class SQLServer(Millrace):
     """A server whose workers count towards its CPU time. They inherit its core."""
 
-    def __init__(self) -> None:
-        super().__init__(options=("--sql-timeout", "1h", "--sql-idle-timeout", "1h"))
+    def __init__(self, *options: str) -> None:
+        super().__init__(options=("--sql-timeout", "1h", "--sql-idle-timeout", "1h", *options))
 
     def pids(self) -> str:
         """Returns the server and then its workers, which any of its threads may have started."""

@@ -60,8 +60,8 @@ class Stream:
     def append(self, query: str = "", **options: Any) -> dict[str, Any]:
         return self.load("append-http1", query, records_file=self.file, record_bytes=self.event_bytes, **options)
 
-    def fill(self, megabytes: int) -> None:
-        self.append(connections=4, batch=BATCH_RECORDS,
+    def fill(self, megabytes: int, query: str = "") -> None:
+        self.append(query, connections=4, batch=BATCH_RECORDS,
                     requests=max(1, megabytes * 10**6 // (BATCH_RECORDS * self.event_bytes)))
 
     def status(self) -> Any:

@@ -6,6 +6,7 @@ import textwrap
 from collections.abc import Callable
 from typing import NamedTuple
 
+from harness.application import RECEIPTS
 from harness.nexmark import DURABLE_FLINK, FLINK, comparable
 
 from publish.results import Benchmark, NotMeasured, Run
@@ -38,9 +39,13 @@ def best_rate(benchmark: Benchmark, prefix: str, key: str = RESPONSES) -> str:
     return rounded(benchmark.best_median(prefix, key))
 
 
+def latencies(benchmark: Benchmark, label: str, *quantiles: str, prefix: str = "latency") -> str:
+    return ", ".join(
+        f"{name} {rounded(benchmark.median(label, f'{prefix}_{name}_us') / 1000)} ms" for name in quantiles)
+
+
 def rate_and_latency(benchmark: Benchmark, label: str, *quantiles: str) -> str:
-    latencies = (f"{name} {rounded(benchmark.median(label, f'latency_{name}_us') / 1000)} ms" for name in quantiles)
-    return f"{rate(benchmark, label)}/s; {', '.join(latencies)}"
+    return f"{rate(benchmark, label)}/s; {latencies(benchmark, label, *quantiles)}"
 
 
 def one_client(run: Run) -> Row:
@@ -67,6 +72,23 @@ def realistic_appends(run: Run) -> Row:
         "Appends of 1 KiB with a token, a record key and an idempotency key, 64 clients, 8 shards",
         f"{rate_and_latency(results, 'all three, 64', 'p99')}<br>Without them: {rate(results, 'plain, 64')}/s", [],
         results.name)
+
+
+def background(run: Run) -> Row:
+    results = run["background"]
+    names = {"none": "Alone", "backup": "Backup", "upload": "Upload to a bucket", "erasure": "Erasure",
+             "sql": "SQL scan", "view": "A view that catches up"}
+    return Row(
+        f"{rate(results, 'none')} appends/s of 1 KiB beside background work",
+        "<br>".join(f"{names[label]}: {latencies(results, label, 'p50', 'p99')}" for label in results.runs), [],
+        results.name)
+
+
+def application(run: Run) -> Row:
+    results = run["application"]
+    receipts = (f"{label.capitalize()}: {latencies(results, 'millrace', 'p50', 'p99', prefix=prefix)}"
+                for label, prefix in RECEIPTS.items())
+    return Row(f"{results.title}: time from append to receipt", "<br>".join(receipts), [], results.name)
 
 
 def http2(run: Run) -> Row:
@@ -197,9 +219,9 @@ def restart(run: Run) -> Row:
 
 ROWS: list[Callable[[Run], Row]] = [
     one_client, functools.partial(many_clients, clients=64), functools.partial(many_clients, clients=256),
-    realistic_appends, http2, batches, keyed_batches, history, pages, fanout, pulls, webhooks, sql, nexmark,
-    short_streams, functools.partial(cluster, shards="8 shards"), functools.partial(cluster, shards="1 shard"), memory,
-    restart]
+    realistic_appends, background, application, http2, batches, keyed_batches, history, pages, fanout, pulls, webhooks,
+    sql, nexmark, short_streams, functools.partial(cluster, shards="8 shards"),
+    functools.partial(cluster, shards="1 shard"), memory, restart]
 
 
 def section(run: Run) -> str:
