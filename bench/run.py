@@ -27,7 +27,7 @@ Environment variables:
     REALISTIC_PARTS     Whether realistic-append sends each header alone, or all together (default: each,all)
     BACKGROUND_PARTS      Parts of the background benchmark to run (default: backup,upload,erasure,sql,view)
     BACKGROUND_RATE       Its appends per second (default: half of the measured maximum)
-    BACKGROUND_UPLOAD_MB  Backlog of its upload part (default: 150 × (BENCH_SECONDS + 2))
+    BACKGROUND_UPLOAD_MB  Backlog of its upload part (default: 80 × (BENCH_SECONDS + 2))
     APPLICATION_RATE     Appends per second in the application benchmark (default: 30)
     APPLICATION_READERS  Its number of live readers (default: 1000)
     SHORT_STREAMS  Number of streams in the short-streams benchmark (default: 1000000)

@@ -15,7 +15,7 @@ Progress = Generator[float, None, None]
 """Yields the amount of work done since the previous value, which may be 0."""
 
 POLL_SECONDS = 0.1
-UPLOAD_MB = int(os.environ.get("BACKGROUND_UPLOAD_MB", 150 * (settings.SECONDS + 2)))
+UPLOAD_MB = int(os.environ.get("BACKGROUND_UPLOAD_MB", 80 * (settings.SECONDS + 2)))
 """An upload cannot be repeated, so its backlog must last for the whole run."""
 
 
