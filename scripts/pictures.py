@@ -109,7 +109,7 @@ def save(console: Console, name: str) -> None:
 
 
 def take_pictures(console: Console, server: Server) -> None:
-    page = console.open(server, "/console/subscriptions/shipping")
+    page = console.open(server, "/console/webhooks/shipping")
     page.wait_for_timeout(1000 * TRAFFIC_SECONDS)
     save(console, "webhook")
     Endpoint.failure_rate = 0
@@ -142,7 +142,7 @@ def main() -> None:
     try:
         server.wait_until_ready()
         with running_shop(server), sync_playwright() as playwright, contextlib.closing(launch(playwright)) as browser:
-            take_pictures(Console(browser, viewport={"width": 1280, "height": 760}), server)
+            take_pictures(Console(browser, viewport={"width": 1280, "height": 800}), server)
     finally:
         server.stop()
 

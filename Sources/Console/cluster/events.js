@@ -1,6 +1,6 @@
 // The recent membership and ownership events of a cluster, which are followed live.
 import { h, replace, update } from "../core/dom.js";
-import { fullTime, localTime } from "../core/format.js";
+import { TIME_ZONE, fullTime, localTime } from "../core/format.js";
 import { stringify } from "../core/json.js";
 import { follow } from "../core/live.js";
 import { navigate } from "../core/router.js";
@@ -62,7 +62,7 @@ export function eventsSection(signal, onChange) {
             key: row => row.key,
             columns: [
               {
-                title: "Time",
+                title: `Time (${TIME_ZONE})`,
                 cell: ({ at }) => at && h("time", { datetime: at, title: fullTime(at) }, localTime(at).slice(0, 19)),
               },
               { title: "Event", secondary: true, cell: row => badge(row.title, row.tone) },

@@ -6,6 +6,7 @@ import { href, navigate } from "../core/router.js";
 import { caller } from "../core/session.js";
 import { neighbours } from "../pipeline/neighbours.js";
 import { streamLink } from "../subscriptions/model.js";
+import { actionMenu } from "../ui/action-menu.js";
 import { button, emptyState, facts, notice, section, stats, tabs, toast } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
 import { confirmDialog } from "../ui/dialog.js";
@@ -81,8 +82,10 @@ function actions(connector, etag, refresh) {
         ? button("Resume", command(":resume", "Resumed the connector."), { icon: "play", kind: "primary" })
         : button("Pause", command(":pause", "Paused the connector. Its progress is kept."), { icon: "pause" }),
       button("Restart", command(":restart", "Started a new run from the last checkpoint."), { disabled: isPaused }),
-      button("Reset", () => reset(connector, refresh), { kind: "danger" }),
-      button("Delete", () => remove(connector, etag), { kind: "danger" }),
+      actionMenu(
+        button("Reset", () => reset(connector, refresh), { kind: "danger" }),
+        button("Delete", () => remove(connector, etag), { kind: "danger" }),
+      ),
     ],
   ];
 }
@@ -156,8 +159,8 @@ function summary(connector) {
             ["Schedule", connector.schedule],
             ["Guarantee", connector.guarantee === "exactly_once" ? "Exactly once" : "At least once"],
             caller.server.mode === "cluster" && ["Node", connector.node],
-            connector.bad_lines !== "0" && ["Invalid output lines", count(connector.bad_lines)],
-            repaired !== "0" && ["Repaired records", count(repaired)],
+            connector.bad_lines !== "0" && ["Invalid output lines", `${count(connector.bad_lines)} since server start`],
+            repaired !== "0" && ["Repaired records", `${count(repaired)} since server start`],
             error && ["Last error", ago(error.at)],
             ["Created", ago(connector.created_at)],
             creatorFact(connector),
@@ -253,11 +256,11 @@ export function connectorPage(route) {
           (Boolean(connector.where) || Number(connector.filtered_records) > 0) && {
             label: "Filtered out",
             value: count(connector.filtered_records ?? 0),
-            detail: "did not match",
+            detail: "since server start",
           },
           { label: "Checkpoint", value: ago(connector.checkpoint?.at) },
           { label: "Next run", value: ago(connector.next_run_at) },
-          { label: "Retries", value: count(connector.restarts), detail: "after a failed run" },
+          { label: "Retried runs", value: count(connector.restarts), detail: "since server start" },
         ]),
         tabs("Connector", offered, id),
         panel ? retain(signal => panel(connector, signal)) : [summary(connector), trends],

@@ -28,7 +28,7 @@ export function connectorList({ query, signal }) {
       { title: "State", cell: stateBadge },
       { title: "Type", secondary: true, cell: ({ type }) => h("div", { class: "clipped", title: type }, type) },
       { title: "Schedule", secondary: true, cell: ({ schedule }) => h("div", { class: "clipped" }, schedule) },
-      { title: "Records", numeric: true, cell: ({ records }) => count(records) },
+      { title: "Records", period: "since server start", numeric: true, cell: ({ records }) => count(records) },
       { title: "Checkpoint", secondary: true, cell: ({ checkpoint }) => ago(checkpoint?.at) },
       { title: "Next run", secondary: true, cell: connector => ago(connector.next_run_at) },
     ],

@@ -1,6 +1,6 @@
 // A connector's log, which is followed live.
 import { h, replace, update } from "../core/dom.js";
-import { count, fullTime, localTime } from "../core/format.js";
+import { TIME_ZONE, count, fullTime, localTime } from "../core/format.js";
 import { follow } from "../core/live.js";
 import { navigate, rememberQuery } from "../core/router.js";
 import { badge, section, segments } from "../ui/basics.js";
@@ -106,7 +106,7 @@ export function logPanel(connector, signal) {
   return section(
     {
       title: "Log",
-      description: `The last ${LINES_MAX} lines. Secrets are redacted.`,
+      description: `The last ${LINES_MAX} lines. Secrets are redacted. Time zone: ${TIME_ZONE}.`,
       actions: [state, curlButton(request)],
     },
     h(

@@ -72,6 +72,9 @@ export function duration(value) {
   return `${Math.floor(ms / size)}${name}${rest ? ` ${rest}${units[index + 1][0]}` : ""}`;
 }
 
+/** The name of the reader's time zone, such as "Europe/Berlin". Show it wherever `localTime` is shown. */
+export const TIME_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
+
 /** @param {number} value */
 const pad = (value, length = 2) => String(value).padStart(length, "0");
 

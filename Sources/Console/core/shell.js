@@ -28,6 +28,7 @@ export const PAGES = [
     needs: ["subscriptions:consume", "subscriptions:manage"],
     types: ["subscription"],
   },
+  { id: "webhooks", title: "Webhooks", needs: ["subscriptions:consume", "subscriptions:manage"] },
   { id: "inboxes", title: "Inboxes", needs: ["streams:read", "streams:append", "streams:manage"], types: ["inbox"] },
   { id: "connectors", title: "Connectors", needs: ["connectors:admin"], types: ["connector"] },
   { id: "cluster", title: "Cluster", needs: ["cluster:admin"], types: ["node", "nats_server"] },

@@ -1,7 +1,7 @@
 // The audit log, newest first, with filters.
 import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { fullTime, localTime, plural } from "../core/format.js";
+import { TIME_ZONE, fullTime, localTime, plural } from "../core/format.js";
 import { href, navigate, withQuery } from "../core/router.js";
 import { badge, button, emptyState, facts, pageHeader } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
@@ -173,7 +173,7 @@ export default function audit({ query, signal }) {
     details: entryDetails,
     columns: [
       {
-        title: "Time",
+        title: `Time (${TIME_ZONE})`,
         secondary: true,
         cell: ({ time }) => h("time", { datetime: time, title: fullTime(time) }, localTime(time).slice(0, 19)),
       },

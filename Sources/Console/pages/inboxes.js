@@ -7,6 +7,7 @@ import { parse, pretty } from "../core/json.js";
 import { href, navigate } from "../core/router.js";
 import { caller, can } from "../core/session.js";
 import { neighbours } from "../pipeline/neighbours.js";
+import { actionMenu } from "../ui/action-menu.js";
 import { button, emptyState, facts, missingNodesNotice, pageHeader, section, stats, toast } from "../ui/basics.js";
 import { codeBlock, curlButton } from "../ui/copy.js";
 import { confirmDialog, formDialog } from "../ui/dialog.js";
@@ -386,7 +387,7 @@ export default function inboxes(route) {
         canChange(inbox) && button("Edit", () => editInbox(inbox, etag, refresh)),
         canChange(inbox) && button("Rotate secret", () => rotateSecret(inbox, refresh)),
         (canChange(inbox) || can("streams:manage", inbox.stream)) &&
-          button("Delete", () => deleteInbox(inbox, etag), { kind: "danger" }),
+          actionMenu(button("Delete", () => deleteInbox(inbox, etag), { kind: "danger" })),
       ],
     }),
   });

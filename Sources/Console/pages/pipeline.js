@@ -118,6 +118,7 @@ export default async function pipelinePage({ query, signal }) {
     /** @returns {import("../core/dom.js").Child} */
     render: snapshot => render(snapshot, search, type, content.refresh),
   });
+  addEventListener("resize", content.redraw, { signal });
   /** @param {string} text */
   function find(text) {
     [search, type] = [text, null];

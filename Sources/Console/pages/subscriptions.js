@@ -1,8 +1,8 @@
 // The list of subscriptions, or one subscription.
 import { subscriptionPage } from "../subscriptions/detail.js";
-import { subscriptionList } from "../subscriptions/list.js";
+import { SUBSCRIPTIONS, subscriptionList } from "../subscriptions/list.js";
 
 /** @param {import("../core/router.js").Route} route */
 export default function subscriptions(route) {
-  return route.name ? subscriptionPage(route) : subscriptionList(route);
+  return route.name ? subscriptionPage(SUBSCRIPTIONS, route) : subscriptionList(SUBSCRIPTIONS, route);
 }

@@ -5,9 +5,12 @@ import { isFull } from "../streams/stream-table.js";
 import { icon } from "../ui/icon.js";
 import { referenceKey, resourceHref, typeIcon, typeTitle } from "../ui/related.js";
 import { adjacent } from "./graph.js";
-import { BOX, layOut } from "./layout.js";
+import { layOut, layOutVertically } from "./layout.js";
 
 /** @typedef {import("./graph.js").Vertex} Vertex */
+
+/** The width of the padding and borders on both sides of the graph on a phone. */
+const PHONE_FRAME = 58;
 
 /**
  * The states in which a resource processes no records.
@@ -83,15 +86,17 @@ function edgeClass(from, to) {
 
 /** @param {Vertex[]} group @param {Set<Vertex>} marked */
 export function drawing(group, marked) {
-  const { width, height, boxes, edges } = layOut(group);
+  const { width, height, boxes, edges } = matchMedia("(max-width: 52rem)").matches
+    ? layOutVertically(group, document.documentElement.clientWidth - PHONE_FRAME)
+    : layOut(group);
   return svg(
     "svg",
     { key: referenceKey(group[0]), width, height },
     edges.map(({ from, to, path }) => svg("path", { class: edgeClass(from, to), d: path })),
     boxes
       .sort((a, b) => a.x - b.x || a.y - b.y)
-      .map(({ vertex, x, y }) =>
-        svg("foreignObject", { key: referenceKey(vertex), x, y, ...BOX }, box(vertex, marked, group)),
+      .map(({ vertex, ...place }) =>
+        svg("foreignObject", { key: referenceKey(vertex), ...place }, box(vertex, marked, group)),
       ),
   );
 }

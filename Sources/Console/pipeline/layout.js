@@ -1,4 +1,4 @@
-// Places a connected graph in columns, so that records flow from left to right and no edge passes behind a box.
+// Places a connected graph so that no edge passes behind a box. Records flow from left to right, or downwards on a phone.
 
 /** @typedef {import("./graph.js").Vertex} Vertex */
 /**
@@ -10,16 +10,17 @@
  * @property {Slot[]} after
  */
 
-export const BOX = { width: 160, height: 72 };
+const BOX = { width: 160, height: 72 };
 const COLUMN_GAP = 40;
 const ROW_GAP = 14;
 const MARGIN = 4;
+const LANE_GAP = 12;
 
 /**
- * Returns the column of each vertex. Only an edge that closes a cycle leads to the left.
+ * Sorts the vertices so that only an edge that closes a cycle leads to an earlier one.
  * @param {Vertex[]} vertices
  */
-function assignColumns(vertices) {
+function inFlowOrder(vertices) {
   const unvisited = new Set(vertices);
   /** @type {Vertex[]} */
   const order = [];
@@ -30,6 +31,15 @@ function assignColumns(vertices) {
     order.unshift(vertex);
   }
   [...vertices.filter(({ inputs }) => inputs.size === 0), ...vertices].forEach(visit);
+  return order;
+}
+
+/**
+ * Returns the column of each vertex. Only an edge that closes a cycle leads to the left.
+ * @param {Vertex[]} vertices
+ */
+function assignColumns(vertices) {
+  const order = inFlowOrder(vertices);
   /** @type {Map<Vertex, number>} */
   const columns = new Map();
   const known = (/** @type {Set<Vertex>} */ others) => [...others].flatMap(other => columns.get(other) ?? []);
@@ -114,7 +124,47 @@ export function layOut(vertices) {
   return {
     width: columns.length * (BOX.width + COLUMN_GAP) - COLUMN_GAP + 2 * MARGIN,
     height: all.reduce((most, { y, height }) => Math.max(most, y + height / 2), 0),
-    boxes: boxes.map(({ vertex, slot }) => ({ vertex, x: slot.x, y: slot.y - BOX.height / 2 })),
+    boxes: boxes.map(({ vertex, slot }) => ({ vertex, x: slot.x, y: slot.y - BOX.height / 2, ...BOX })),
     edges: edges.map(({ from, to, slots, isBackward }) => ({ from, to, path: edgePath(slots, isBackward) })),
+  };
+}
+
+/**
+ * Stacks the boxes in one column, so that every graph fits into `width`. The edges from each box share a vertical lane to
+ * the left of the column. They leave the lower half of a box and enter the upper half.
+ * @param {Vertex[]} vertices
+ * @param {number} width
+ * @returns {ReturnType<typeof layOut>}
+ */
+export function layOutVertically(vertices, width) {
+  const order = inFlowOrder(vertices);
+  const top = (/** @type {Vertex} */ vertex) => order.indexOf(vertex) * (BOX.height + ROW_GAP);
+  const entry = (/** @type {Vertex} */ vertex) => top(vertex) + BOX.height / 3;
+  const exit = (/** @type {Vertex} */ vertex) => top(vertex) + (2 * BOX.height) / 3;
+  const bundles = order.flatMap(from => {
+    const targets = order.filter(to => to !== from && from.outputs.has(to));
+    const ends = [exit(from), ...targets.map(entry)];
+    return targets.length > 0 ? [{ from, targets, start: Math.min(...ends), end: Math.max(...ends), lane: 0 }] : [];
+  });
+  // Short bundles get the lanes next to the boxes, which avoids most crossings.
+  bundles.sort((a, b) => a.end - a.start - (b.end - b.start));
+  for (const bundle of bundles) {
+    const taken = bundles.filter(({ start, end }) => start <= bundle.end && bundle.start <= end).map(({ lane }) => lane);
+    while (taken.includes(bundle.lane)) bundle.lane += 1;
+  }
+  const lanes = Math.max(1, ...bundles.map(({ lane }) => lane));
+  const gap = Math.min(LANE_GAP, width / 3 / lanes);
+  const x = Math.round(lanes * gap) + 2 * MARGIN;
+  return {
+    width,
+    height: order.length * (BOX.height + ROW_GAP) - ROW_GAP,
+    boxes: order.map(vertex => ({ vertex, x, y: top(vertex), width: width - x, height: BOX.height })),
+    edges: bundles.flatMap(({ from, targets, lane }) =>
+      targets.map(to => ({
+        from,
+        to,
+        path: `M${x},${exit(from)}H${x - MARGIN - lane * gap}V${entry(to)}H${x - 1}m-4,-4l4,4l-4,4`,
+      })),
+    ),
   };
 }

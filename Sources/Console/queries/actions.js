@@ -2,6 +2,7 @@
 import { call } from "../core/api.js";
 import { href, navigate } from "../core/router.js";
 import { can } from "../core/session.js";
+import { actionMenu } from "../ui/action-menu.js";
 import { button, toast } from "../ui/basics.js";
 import { confirmDialog } from "../ui/dialog.js";
 import { editDialog, rebuildRequest, replaceDialog } from "./form.js";
@@ -80,7 +81,6 @@ export function actions(kind, query, etag, refresh) {
       (replacement
         ? button("Discard replacement", cancelReplacement)
         : button("Replace statement", () => replaceDialog(query, etag, refresh))),
-    mayRun && button("Reset", reset, { kind: "danger" }),
-    button("Delete", remove, { kind: "danger" }),
+    actionMenu(mayRun && button("Reset", reset, { kind: "danger" }), button("Delete", remove, { kind: "danger" })),
   ];
 }

@@ -14,7 +14,7 @@ import { warningsNotice } from "../ui/sql.js";
 import { table } from "../ui/table.js";
 import { trendCharts } from "../ui/trend.js";
 import { actions } from "./actions.js";
-import { VIEW, known, pathOf, stateBadge, stateSize } from "./model.js";
+import { COUNT_PERIOD, VIEW, known, pathOf, stateBadge, stateSize } from "./model.js";
 import { rowsPanel } from "./rows.js";
 
 /** @typedef {import("./model.js").Kind} Kind */
@@ -66,12 +66,16 @@ function notices({ noun }, { state, last_error: error, warnings, replacement }, 
 function headline(kind, query) {
   return stats([
     { label: "Lag", value: known(query.lag, count), detail: "unprocessed records" },
-    { label: "Processed", value: known(query.records_in, count), detail: "input records" },
-    { label: "Written", value: known(query.records_out, count), detail: kind === VIEW ? "changes" : "output records" },
+    { label: "Records processed", value: known(query.records_in, count), detail: COUNT_PERIOD },
+    {
+      label: kind === VIEW ? "Changes written" : "Records written",
+      value: known(query.records_out, count),
+      detail: COUNT_PERIOD,
+    },
     {
       label: "Rejected",
-      value: known(query.records_rejected, count),
-      detail: `${known(query.records_late, count)} late`,
+      value: [known(query.records_rejected, count), Number(query.records_late) > 0 && ` (${count(query.records_late)} late)`],
+      detail: COUNT_PERIOD,
     },
     {
       label: kind === VIEW ? "Rows" : "Entries held",

@@ -9,7 +9,7 @@ import { curlButton } from "../ui/copy.js";
 import { listView, pageRequest } from "../ui/resource.js";
 import { searchBox } from "../ui/table.js";
 import { createDialog } from "./form.js";
-import { VIEW, known, stateBadge, stateSize } from "./model.js";
+import { COUNT_PERIOD, VIEW, known, stateBadge, stateSize } from "./model.js";
 
 /** @param {string} text */
 const clipped = text => h("div", { class: "clipped", title: text }, text);
@@ -27,7 +27,13 @@ function columns(kind) {
       ? { title: "Rows", numeric: true, secondary: true, cell: view => known(stateSize(view).rows, count) }
       : { title: "Output", secondary: true, cell: ({ into }) => clipped(into) },
     { title: "Lag", numeric: true, cell: ({ lag }) => known(lag, count) },
-    { title: "Rejected", numeric: true, secondary: true, cell: query => known(query.records_rejected, count) },
+    {
+      title: "Rejected",
+      period: COUNT_PERIOD,
+      numeric: true,
+      secondary: true,
+      cell: query => known(query.records_rejected, count),
+    },
     { title: "State size", numeric: true, secondary: true, cell: query => known(stateSize(query).bytes, bytes) },
   ];
 }

@@ -60,3 +60,6 @@ export function known(value, format) {
 export function stateSize({ state, state_rows: rows, state_bytes: bytes }) {
   return state === "starting" ? {} : { rows, bytes };
 }
+
+/** The period of the counts of processed, written and rejected records, which survive a restart of the server. */
+export const COUNT_PERIOD = "since creation or reset";

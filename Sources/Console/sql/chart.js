@@ -1,6 +1,6 @@
 // Chooses a chart for a result whose first column has labels or times, and whose other columns have numbers.
 import { h, svg } from "../core/dom.js";
-import { compact, count, localTime } from "../core/format.js";
+import { TIME_ZONE, compact, count, localTime } from "../core/format.js";
 import { chart } from "../ui/chart.js";
 import { cut } from "../ui/json-view.js";
 import { isNull, isNumeric, numberIn } from "./statement.js";
@@ -92,6 +92,7 @@ export function resultChart({ columns, rows }) {
     chart({
       title: titleOf(column),
       times,
+      note: isMilliseconds ? `Time zone: ${TIME_ZONE}` : undefined,
       smallest: 0,
       series: [{ title: cut(columns[column], 60), values: sorted.map(row => numberIn(row[column])) }],
       format: value =>

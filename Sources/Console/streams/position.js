@@ -1,5 +1,5 @@
 // Form fields for a position in a stream: a time in the reader's zone, or an offset.
-import { localTime } from "../core/format.js";
+import { TIME_ZONE, localTime } from "../core/format.js";
 import { FieldError, field } from "../ui/form.js";
 
 /** @typedef {import("../ui/form.js").Values} Values */
@@ -8,7 +8,7 @@ import { FieldError, field } from "../ui/form.js";
 export function timeField(label, ms) {
   const value = localTime(ms).replace(" ", "T").slice(0, 19);
   return field({
-    label: `${label} (${Intl.DateTimeFormat().resolvedOptions().timeZone})`,
+    label: `${label} (${TIME_ZONE})`,
     name: "time",
     type: "datetime-local",
     value,

@@ -2,7 +2,7 @@
 import { ApiError, path } from "../core/api.js";
 import { curl } from "../core/curl.js";
 import { h } from "../core/dom.js";
-import { count, localTime, plural } from "../core/format.js";
+import { TIME_ZONE, count, localTime, plural } from "../core/format.js";
 import { href, withQuery } from "../core/router.js";
 import { store, stored } from "../core/storage.js";
 import { badge, button, emptyState, notice } from "../ui/basics.js";
@@ -258,7 +258,7 @@ export function recordsTab(stream, query, signal, onEnd, isAppendable) {
       key: recordID,
       columns: [
         {
-          title: "Time",
+          title: `Time (${TIME_ZONE})`,
           cell: ({ timestamp }) =>
             h(
               "time",

@@ -8,6 +8,7 @@ import { href, navigate } from "../core/router.js";
 import { can } from "../core/session.js";
 import { canOpen } from "../core/shell.js";
 import { neighbours, watchUsers } from "../pipeline/neighbours.js";
+import { actionMenu } from "../ui/action-menu.js";
 import { badge, button, emptyState, facts, notice, pageHeader, stats, tabs } from "../ui/basics.js";
 import { sparkline } from "../ui/chart.js";
 import { curlButton } from "../ui/copy.js";
@@ -19,7 +20,7 @@ import { errorState, loadingState, view } from "../ui/view.js";
 import { recordsTab } from "./records.js";
 import { rejectionsTab } from "./rejections.js";
 import { storageTab } from "./storage.js";
-import { atLeast, isFull, manageButtons, retentionText } from "./stream-table.js";
+import { RATE_PERIOD, atLeast, isFull, manageButtons, retentionText } from "./stream-table.js";
 
 /** @typedef {import("./stream-table.js").Stream} Stream */
 
@@ -75,6 +76,7 @@ export function streamPage({ name, query, signal }) {
     const isOrdinary = !isView && !name.startsWith("_");
     const isErasable = isOrdinary && can("streams:erase", name);
     isAppendable = isOrdinary && !stream?.closed && can("streams:append", name);
+    const manage = manageButtons(name, { onChange: () => navigate(), onDelete: () => navigate(href("streams")), isView });
     update(
       header,
       pageHeader({
@@ -93,10 +95,10 @@ export function streamPage({ name, query, signal }) {
             button("Query", href("sql", "", { stream: name, where: query.get("where"), select: query.get("select") }), {
               icon: "sql",
             }),
-          manageButtons(name, { onChange: () => navigate(), onDelete: () => navigate(href("streams")), isView }),
+          manage.edit,
           isErasable && tab === "storage" && button("Erase key", erase, { kind: "danger" }),
-          isAppendable && button("Close stream", close, { kind: "danger" }),
           isAppendable && button("Append record", append, { kind: "primary", icon: "plus" }),
+          actionMenu(manage.trim, isAppendable && button("Close stream", close, { kind: "danger" }), manage.remove),
         ],
       }),
     );
@@ -134,8 +136,8 @@ export function streamPage({ name, query, signal }) {
         problems.notices(isFull(stream) ? ["stream_full"] : []),
         isFull(stream) &&
           notice("warn", "The stream has reached its storage quota, and rejects appends. Trim it, or raise the quota."),
-        neighbours("stream", stream, users),
         summaryOf(stream),
+        neighbours("stream", stream, users),
         tabs("Stream", available, tab),
       ];
     },
@@ -156,11 +158,11 @@ function showTable(panel, stream, signal) {
 /** @param {Stream} stream */
 function summaryOf(stream) {
   const quota = stream.limits?.stored_bytes;
-  return stats([
-    { label: "Records", value: atLeast(stream, count(stream.stats.records)) },
+  const items = [
+    { label: "Stored records", value: atLeast(stream, count(stream.stats.records)) },
     { label: "Size", value: atLeast(stream, bytes(stream.stats.bytes)), detail: quota && `quota ${bytes(quota)}` },
     {
-      label: "Rate",
+      label: `Rate (${RATE_PERIOD})`,
       value: h(
         "span",
         { class: "rate" },
@@ -170,7 +172,8 @@ function summaryOf(stream) {
     },
     { label: "Last record", value: ago(stream.stats.last_record_at) },
     { label: stream.tier === undefined ? "Retention" : "Retention (both tiers)", value: retentionText(stream) },
-  ]);
+  ];
+  return stats(items, { inline: true });
 }
 
 /** @param {import("../core/api.js").Request} request @param {string} description */

@@ -32,6 +32,9 @@ import { table } from "../ui/table.js";
  *   bytes_per_second: number, history: number[], complete: boolean}} stats
  */
 
+/** The period over which the server computes `records_per_second`. */
+export const RATE_PERIOD = "last 10–20 s";
+
 /**
  * Searching and sorting take the server longer with many streams, so they are repeated less often.
  * @param {number} streamCount
@@ -62,7 +65,7 @@ export function createButton() {
 }
 
 /**
- * The buttons that edit, trim and delete a stream. Their dialogs are loaded on demand.
+ * The buttons that edit, trim and delete a stream, each false if it is not available. Their dialogs are loaded on demand.
  * @param {string} name
  * @param {{onChange: () => unknown, onDelete?: () => unknown, isView?: boolean, inRow?: boolean}} options The stream of
  *   a view is deleted only with its view.
@@ -70,17 +73,17 @@ export function createButton() {
 export function manageButtons(name, { onChange, onDelete = onChange, isView = false, inRow = false }) {
   /** @param {string} verb @param {import("../ui/icon.js").IconName} icon @param {() => Promise<unknown>} action */
   const make = (verb, icon, action) =>
-    inRow
+    can("streams:manage", name) &&
+    (inRow
       ? button(null, action, { icon, kind: "quiet", small: true, label: `${verb} ${name}` })
-      : button(verb, action, { kind: verb === "Edit" ? undefined : "danger" });
-  return (
-    can("streams:manage", name) && [
-      make("Edit", "edit", async () => (await imported(import("./settings.js"))).editStream(name, onChange, isView)),
-      make("Trim", "trim", async () => (await imported(import("./removal.js"))).trimStream(name, onChange)),
+      : button(verb, action, { kind: verb === "Edit" ? undefined : "danger" }));
+  return {
+    edit: make("Edit", "edit", async () => (await imported(import("./settings.js"))).editStream(name, onChange, isView)),
+    trim: make("Trim", "trim", async () => (await imported(import("./removal.js"))).trimStream(name, onChange)),
+    remove:
       !isView &&
-        make("Delete", "delete", async () => (await imported(import("./removal.js"))).deleteStream(name, onDelete)),
-    ]
-  );
+      make("Delete", "delete", async () => (await imported(import("./removal.js"))).deleteStream(name, onDelete)),
+  };
 }
 
 /**
@@ -109,6 +112,7 @@ export function streamTable(streams, { sort, onChange, views } = {}) {
       { title: "Shards", numeric: true, secondary: true, cell: stream => count(stream.shards) },
       {
         title: "Records",
+        period: "stored now",
         sort: "records",
         numeric: true,
         cell: stream => atLeast(stream, count(stream.stats.records)),
@@ -116,6 +120,7 @@ export function streamTable(streams, { sort, onChange, views } = {}) {
       { title: "Size", sort: "bytes", numeric: true, cell: stream => atLeast(stream, bytes(stream.stats.bytes)) },
       {
         title: "Rate",
+        period: RATE_PERIOD,
         sort: "rate",
         numeric: true,
         secondary: true,
@@ -135,7 +140,11 @@ export function streamTable(streams, { sort, onChange, views } = {}) {
           hideTitle: true,
           secondary: true,
           cell: ({ name }) =>
-            h("div", { class: "actions manage" }, manageButtons(name, { onChange, isView: views?.has(name), inRow: true })),
+            h(
+              "div",
+              { class: "actions manage" },
+              Object.values(manageButtons(name, { onChange, isView: views?.has(name), inRow: true })),
+            ),
         },
     ],
   });

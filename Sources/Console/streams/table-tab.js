@@ -3,7 +3,7 @@ import { call, path } from "../core/api.js";
 import { h, replace, update } from "../core/dom.js";
 import { bytes, count } from "../core/format.js";
 import { can } from "../core/session.js";
-import { known } from "../queries/model.js";
+import { COUNT_PERIOD, known } from "../queries/model.js";
 import { rowsPanel } from "../queries/rows.js";
 import { notice, section, stats } from "../ui/basics.js";
 import { warningsNotice } from "../ui/sql.js";
@@ -53,7 +53,11 @@ export function tableTab({ name, shards }, signal) {
           { label: "Rows", value: known(current.rows, count) },
           { label: "Size of the rows", value: known(current.state_bytes, bytes) },
           { label: "Lag", value: known(current.lag, count) },
-          Number(current.records_rejected) > 0 && { label: "Rejected records", value: count(current.records_rejected) },
+          Number(current.records_rejected) > 0 && {
+            label: "Rejected records",
+            value: count(current.records_rejected),
+            detail: COUNT_PERIOD,
+          },
         ]),
       ];
     },

@@ -1,7 +1,7 @@
 // The confirmations for pausing and deleting a subscription.
 import { call, path } from "../core/api.js";
 import { bytes, compact, duration, durationMs, plural } from "../core/format.js";
-import { href, navigate } from "../core/router.js";
+import { currentRoute, href, navigate } from "../core/router.js";
 import { toast } from "../ui/basics.js";
 import { confirmDialog } from "../ui/dialog.js";
 import { pathOf } from "./model.js";
@@ -65,7 +65,7 @@ export function deleteSubscription(subscription, etag) {
     ],
     request: () => ({ method: "DELETE", path: pathOf(subscription), headers: { "If-Match": etag } }),
     done() {
-      navigate(href("subscriptions"));
+      navigate(href(currentRoute().page));
       toast(`Deleted the subscription ${subscription.name}.`);
     },
   });

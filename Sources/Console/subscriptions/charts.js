@@ -1,4 +1,4 @@
-// Charts of a webhook's success rate and latency, computed from its latest attempts.
+// Charts of a webhook's success rate and latency, computed from its latest attempts other than test events.
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { compact, durationMs, plural } from "../core/format.js";
@@ -32,9 +32,15 @@ function charts(attempts) {
   const started = attempts.map(attempt => Date.parse(attempt.started_at));
   const stepMs = Math.ceil((Math.max(...started) - Math.min(...started) + 1) / INTERVALS);
   const intervals = started.map(time => time - (time % stepMs));
-  const times = [...new Set(intervals)].sort((a, b) => a - b);
+  const [first, last] = [Math.min(...intervals), Math.max(...intervals)];
+  const times = Array.from({ length: (last - first) / stepMs + 1 }, (_, index) => first + index * stepMs);
   if (times.length < 2) return null;
   const groups = times.map(time => attempts.filter((_, index) => intervals[index] === time));
+  /**
+   * An interval without attempts is a gap, because a line across it would make one failure look like an outage.
+   * @param {(group: Attempt[]) => number} measure
+   */
+  const perInterval = measure => groups.map(group => (group.length > 0 ? measure(group) : null));
   const basis = `the last ${plural(attempts.length, "attempt")}`;
   return h(
     "div",
@@ -43,7 +49,7 @@ function charts(attempts) {
       title: "Success rate",
       note: `${percent(successRate(attempts))} of ${basis}`,
       times,
-      series: [{ title: "Successful", values: groups.map(successRate) }],
+      series: [{ title: "Successful", values: perInterval(successRate) }],
       format: percent,
       maximum: 100,
     }),
@@ -52,8 +58,8 @@ function charts(attempts) {
       note: `Median ${latency(latencyPercentile(attempts, 0.5))} in ${basis}`,
       times,
       series: [
-        { title: "Median", values: groups.map(group => latencyPercentile(group, 0.5)) },
-        { title: "95th percentile", values: groups.map(group => latencyPercentile(group, 0.95)) },
+        { title: "Median", values: perInterval(group => latencyPercentile(group, 0.5)) },
+        { title: "95th percentile", values: perInterval(group => latencyPercentile(group, 0.95)) },
       ],
       format: latency,
     }),
@@ -66,6 +72,9 @@ export function webhookCharts(subscription, signal) {
     signal,
     everyMs: REFRESH_MS,
     load: loading => call({ path: pathOf(subscription, "/attempts"), query: { page_size: ATTEMPTS_MAX } }, loading),
-    render: ({ items }) => items.length > 0 && charts(items),
+    render(/** @type {{items: Attempt[]}} */ { items }) {
+      const deliveries = items.filter(({ cause }) => cause !== "test");
+      return deliveries.length > 0 && charts(deliveries);
+    },
   }).node;
 }

@@ -2,9 +2,10 @@
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { ago, count, duration, plural } from "../core/format.js";
-import { href } from "../core/router.js";
+import { currentRoute, href } from "../core/router.js";
 import { caller } from "../core/session.js";
 import { neighbours } from "../pipeline/neighbours.js";
+import { actionMenu } from "../ui/action-menu.js";
 import { button, notice, stats, tabs, toast } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
 import { watchProblems } from "../ui/problems.js";
@@ -67,7 +68,7 @@ export function warnings(subscription, problems) {
         canManage(subscription) &&
           h(
             "a",
-            { href: href("subscriptions", name, { tab: "attempts", status: "failed" }) },
+            { href: href(currentRoute().page, name, { tab: "attempts", status: "failed" }) },
             "See the failed attempts",
           ),
         problems?.nextStep("webhook_failing"),
@@ -102,11 +103,8 @@ function headline({ status, delivery, where, max_in_flight: limit }) {
       },
       { label: "In flight", value: count(status.in_flight), detail: `limit ${count(limit)}` },
       delivery.type === "pull" && { label: "Consumers", value: count(status.consumers), detail: "in the last minute" },
-      {
-        label: "Acknowledged",
-        value: count(status.counts.acked),
-        detail: plural(status.counts.redeliveries, "redelivery", "redeliveries"),
-      },
+      { label: "Acknowledged", value: count(status.counts.acked), detail: "since server start" },
+      { label: "Redeliveries", value: count(status.counts.redeliveries), detail: "since server start" },
       {
         label: "Dead letters",
         value: count(sum([status.counts.dead_letters, status.counts.dropped])),
@@ -135,7 +133,8 @@ function actions(subscription, etag, refresh) {
       button("Seek", () => seekSubscription(subscription, refresh)),
       button("Edit", () => editSubscription(subscription, etag, refresh)),
     ],
-    canManage(subscription) && button("Delete", () => deleteSubscription(subscription, etag), { kind: "danger" }),
+    canManage(subscription) &&
+      actionMenu(button("Delete", () => deleteSubscription(subscription, etag), { kind: "danger" })),
   ];
 }
 
@@ -152,14 +151,14 @@ function panelsOf(subscription) {
   ];
 }
 
-/** @param {import("../core/router.js").Route} route */
-export function subscriptionPage(route) {
+/** @param {import("./list.js").Kind} kind @param {import("../core/router.js").Route} route */
+export function subscriptionPage(kind, route) {
   const retain = retained(route.signal);
   /** @type {() => Promise<unknown>} */
   const refresh = () => page.refresh();
   const page = resourcePage({
     route,
-    parent: { title: "Subscriptions", href: href("subscriptions") },
+    parent: { title: kind.title, href: href(kind.page) },
     request: { path: pathOf(route) },
     header: (/** @type {Subscription} */ subscription, etag) => ({
       badges: healthBadge(subscription),
@@ -176,17 +175,16 @@ export function subscriptionPage(route) {
       const { id, panel } = panels.find(one => one.id === route.query.get("tab")) ?? panels[0];
       const { status, webhook } = subscription;
       const trends = status && trendCharts(subscription, status.backlog.records, { Acknowledged: status.counts.acked });
-      const summary = () => [
-        trends,
+      const charts = () => [
         status && webhook && canManage(subscription) && retain(signal => webhookCharts(subscription, signal)),
-        summaryPanel(subscription, refresh),
+        trends,
       ];
       return [
         neighbours("subscription", subscription),
         warnings(subscription, problems),
         headline(subscription),
         tabs("Subscription", panels, id),
-        panel ? retain(signal => panel(subscription, signal, refresh)) : summary(),
+        panel ? retain(signal => panel(subscription, signal, refresh)) : summaryPanel(subscription, charts(), refresh),
       ];
     },
   });

@@ -224,11 +224,11 @@ function showNewSecret({ delivery: { secret } }) {
   if (secret?.startsWith("whsec_")) showSigningSecret(secret);
 }
 
-/** @param {string} stream The stream to suggest. */
-export function createSubscription(stream) {
+/** @param {import("./list.js").Kind} kind @param {string} stream The stream to suggest. */
+export function createSubscription(kind, stream) {
   const headers = headersField();
   formDialog({
-    title: "Create a subscription",
+    title: `Create a ${kind.noun}`,
     submitLabel: "Create",
     body: showSections(
       h(
@@ -264,7 +264,7 @@ export function createSubscription(stream) {
           "start=time",
           timeField({ name: "time", label: "Start time", value: serverNow() - 3_600_000, required: true }),
         ),
-        settingsFields(DEFAULTS, headers.node),
+        settingsFields({ ...DEFAULTS, type: kind.delivery }, headers.node),
       ),
     ),
     request: values => ({
@@ -279,7 +279,7 @@ export function createSubscription(stream) {
       },
     }),
     done(created) {
-      navigate(href("subscriptions", created.name));
+      navigate(href(created.delivery.type === kind.delivery ? kind.page : "subscriptions", created.name));
       showNewSecret(created);
     },
   });

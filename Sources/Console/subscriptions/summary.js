@@ -69,7 +69,7 @@ function settings({ delivery, ordering, start, dead_letter: deadLetter, ...rest 
       { class: "card" },
       facts([
         ...filterFacts(rest),
-        filtered && (rest.where || filtered !== "0") ? ["Filtered out", plural(filtered, "record")] : null,
+        filtered && (rest.where || filtered !== "0") ? ["Filtered out", `${plural(filtered, "record")} since server start`] : null,
         ["Ordering", ordering === "none" ? "None" : `By ${ordering}`],
         [
           "Started at",
@@ -123,29 +123,32 @@ function shards(status) {
   );
 }
 
-/** @param {Subscription} subscription @param {() => unknown} refresh */
-export function summaryPanel(subscription, refresh) {
-  const { status, delivery } = subscription;
-  return h(
-    "div",
-    { class: "panels" },
-    delivery.type === "webhook" && endpoint(subscription, refresh),
-    settings(subscription),
-    status && shards(status),
-    status &&
-      status.gaps.length > 0 &&
-      section(
-        { title: "Deleted before delivery" },
-        table({
-          label: "Deleted ranges",
-          rows: status.gaps,
-          key: gap => `${gap.shard}/${gap.from}`,
-          columns: [
-            { title: "Shard", cell: gap => gap.shard },
-            { title: "From offset", numeric: true, cell: gap => gap.from },
-            { title: "To offset", numeric: true, cell: gap => gap.to },
-          ],
-        }),
-      ),
+/** @param {import("./model.js").Status} status */
+function deletedRanges({ gaps }) {
+  return (
+    gaps.length > 0 &&
+    section(
+      { title: "Deleted before delivery" },
+      table({
+        label: "Deleted ranges",
+        rows: gaps,
+        key: gap => `${gap.shard}/${gap.from}`,
+        columns: [
+          { title: "Shard", cell: gap => gap.shard },
+          { title: "From offset", numeric: true, cell: gap => gap.from },
+          { title: "To offset", numeric: true, cell: gap => gap.to },
+        ],
+      }),
+    )
   );
+}
+
+/** @param {Subscription} subscription @param {import("../core/dom.js").Child} charts @param {() => unknown} refresh */
+export function summaryPanel(subscription, charts, refresh) {
+  const { status, delivery } = subscription;
+  const panels = (/** @type {import("../core/dom.js").Child[]} */ ...parts) => h("div", { class: "panels" }, parts);
+  const positions = status && [shards(status), deletedRanges(status)];
+  return delivery.type === "webhook"
+    ? [panels(endpoint(subscription, refresh), settings(subscription)), charts, panels(positions)]
+    : [panels(settings(subscription), positions), charts];
 }

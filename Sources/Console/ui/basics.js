@@ -105,10 +105,10 @@ export function pageHeader({ title, parent, badges, description, actions }) {
     h(
       "div",
       { class: "page-title" },
-      parent && h("a", { class: "parent", href: parent.href }, icon("left"), parent.title),
       h(
         "div",
         { class: "row" },
+        parent && h("a", { class: "parent", href: parent.href }, parent.title, icon("right")),
         h("h1", { tabindex: -1, title: typeof title === "string" && title.length > 40 ? title : null }, title),
         badges,
       ),
@@ -196,11 +196,12 @@ export function facts(entries) {
 /**
  * A row of headline numbers.
  * @param {({label: string, value: Child, detail?: Child} | false | null | undefined)[]} items
+ * @param {{inline?: boolean}} options `inline` shows them as a line of text, which leaves more room for the content.
  */
-export function stats(items) {
+export function stats(items, { inline } = {}) {
   return h(
     "dl",
-    { class: "stats" },
+    { class: inline ? "inline-stats" : "stats" },
     items.map(
       item =>
         item &&

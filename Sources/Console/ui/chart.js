@@ -1,8 +1,8 @@
 // Time series as SVG: a chart with axes that can be read by pointer and keyboard, and a sparkline.
 import { h, replace, svg } from "../core/dom.js";
-import { localTime } from "../core/format.js";
+import { TIME_ZONE, localTime } from "../core/format.js";
 
-/** @typedef {{title: string, values: (number | null)[]}} Series A null value leaves a gap. */
+/** @typedef {{title: string, values: (number | null)[]}} Series A null value leaves a gap. A value between gaps is a dot. */
 
 /** The times of a chart that starts longer ago than this include the date. */
 const DATE_AFTER_MS = 12 * 3_600_000;
@@ -23,10 +23,12 @@ function outlines(values, x, top, bottom = 0) {
     if (value === null) runs.push([]);
     else runs[runs.length - 1].push([x(index).toFixed(2), y(value)]);
   });
-  const drawn = runs.filter(run => run.length > 0);
+  const drawn = runs.filter(run => run.length > 1);
+  const dots = runs.filter(run => run.length === 1);
   return [
     svg("path", { class: "area", d: drawn.map(run => `M${run[0][0]},${y(0)}L${run.join("L")}V${y(0)}Z`).join("") }),
     svg("path", { class: "line", d: drawn.map(run => `M${run[0]}L${run.join("L")}`).join("") }),
+    svg("path", { class: "dots", d: dots.map(([point]) => `M${point}h0`).join("") }),
   ];
 }
 
@@ -156,7 +158,7 @@ export function chart({ title, times, series, format, base = 1000, note, smalles
           h(
             "div",
             { class: "x-axis", "aria-hidden": true },
-            [clock(0), !label && timeText((times[0] + times[last]) / 2), clock(last)].map(text => h("span", null, text)),
+            [clock(0), !label && TIME_ZONE, clock(last)].map(text => h("span", null, text)),
           ),
         ],
   );

@@ -9,6 +9,7 @@ const PATHS = {
   queries: "M2 3h12L9.5 8.5V13l-3-1.5v-3z",
   views: "M3 13.5V8m5 5.5v-11m5 11V6",
   subscriptions: "M2 8h4m0 0c3 0 2-4.5 5-4.5h3M6 8c3 0 2 4.5 5 4.5h3M6 8h8",
+  webhooks: "M14 2 2 6.5l5 2.5 2.5 5zM7 9l7-7",
   inboxes: "M2 9l2-6h8l2 6v4H2zm0 0h3.5l1 2h3l1-2H14",
   connectors: "M6 2v3m4-3v3M4 5h8v3a4 4 0 0 1-8 0zm4 7v2.5",
   cluster: "M2.5 2.5h11v4.5h-11zm0 6.5h11v4.5h-11zM5 4.75h.01M5 11.25h.01",
@@ -34,6 +35,7 @@ const PATHS = {
   play: "M4.5 3v10l8-5z",
   left: "M10 3.5 5.5 8l4.5 4.5",
   right: "M6 3.5 10.5 8 6 12.5",
+  expand: "m4 6 4 4 4-4",
   up: "M8 13V3M4.5 6.5 8 3l3.5 3.5",
   down: "M8 3v10M4.5 9.5 8 13l3.5-3.5",
 };

@@ -1,7 +1,7 @@
 // Form fields for names, streams and times, and parsers for the text of fields.
 import { call } from "../core/api.js";
 import { h, replace, uniqueID } from "../core/dom.js";
-import { localTime } from "../core/format.js";
+import { TIME_ZONE, localTime } from "../core/format.js";
 import { FieldError, field } from "./form.js";
 
 /** @typedef {import("./form.js").FieldOptions} FieldOptions */
@@ -69,7 +69,7 @@ export function timeField({ value, hint, ...options }) {
     ...options,
     type: "datetime-local",
     value: value && localTime(value).slice(0, 19).replace(" ", "T"),
-    hint: [hint, hint && " ", `Time zone: ${Intl.DateTimeFormat().resolvedOptions().timeZone}.`],
+    hint: [hint, hint && " ", `Time zone: ${TIME_ZONE}.`],
     attributes: { step: 1, max: "9999-12-31T00:00" },
   });
 }

@@ -65,7 +65,7 @@ export function resourcePage({ route, parent, request, header, render }) {
  *   Child}>} load
  * @property {(import("./table.js").Column<Row> | false)[]} columns
  * @property {(row: Row) => string} key
- * @property {() => Child} empty
+ * @property {(hasNext: boolean) => Child} empty
  * @property {number} [everyMs] As for `view`.
  * @property {(row: Row, signal: AbortSignal) => Child} [details] The content of an expanded row.
  */
@@ -101,7 +101,7 @@ export function listView({ signal, label, load, columns, key, empty, details, ev
     load: async attempt => (page = page?.items.some(isOpen) ? page : await load(attempt)),
     render: ({ items, next_page_token: next, missing_nodes: missing, summary }) => [
       missingNodesNotice(missing),
-      items.length ? table({ label, columns, rows: items, key, expand }) : empty(),
+      items.length ? table({ label, columns, rows: items, key, expand }) : empty(Boolean(next)),
       pager(next, everyMs !== 0 && items.some(isOpen) ? "Updates are paused while a row is expanded." : summary),
     ],
   });

@@ -10,6 +10,7 @@ import { icon } from "./icon.js";
  * @typedef {object} Column
  * @property {string} title
  * @property {(row: Row) => Child} cell
+ * @property {string} [period] The time that a count covers, which appears below the title.
  * @property {boolean} [numeric] Aligns the column to the right.
  * @property {boolean} [grow] Takes the remaining width, and shortens longer content with an ellipsis.
  * @property {boolean} [wrap] Lets long content use several lines.
@@ -41,7 +42,7 @@ export function table({ label, columns: offered, rows, key, sort, expand }) {
   );
 
   /** @param {Column<Row>} column @param {number} index */
-  function heading({ title, hideTitle, sort: by }, index) {
+  function heading({ title, period, hideTitle, sort: by }, index) {
     const isSorted = sort !== undefined && sort.by === by;
     const text = h("span", { class: hideTitle ? "visually-hidden" : null }, title);
     return h(
@@ -59,6 +60,7 @@ export function table({ label, columns: offered, rows, key, sort, expand }) {
             isSorted && icon(sort.descending ? "down" : "up"),
           )
         : text,
+      period && h("div", { class: "period" }, period),
     );
   }
 

@@ -167,6 +167,9 @@ static const millrace_console_file files[] = {
   {"pages/views.js", (const unsigned char[]){
 #embed "../../Console/pages/views.js" suffix(,)
   0}},
+  {"pages/webhooks.js", (const unsigned char[]){
+#embed "../../Console/pages/webhooks.js" suffix(,)
+  0}},
   {"pipeline/drawing.js", (const unsigned char[]){
 #embed "../../Console/pipeline/drawing.js" suffix(,)
   0}},
@@ -376,6 +379,9 @@ static const millrace_console_file files[] = {
   0}},
   {"tokens/scopes.js", (const unsigned char[]){
 #embed "../../Console/tokens/scopes.js" suffix(,)
+  0}},
+  {"ui/action-menu.js", (const unsigned char[]){
+#embed "../../Console/ui/action-menu.js" suffix(,)
   0}},
   {"ui/basics.js", (const unsigned char[]){
 #embed "../../Console/ui/basics.js" suffix(,)

@@ -64,6 +64,12 @@ class Console:
         front.get_by_role("button", name=name, exact=True).or_(
             front.get_by_role("link", name=name, exact=True)).first.click()
 
+    def choose(self, name):
+        """Opens the "More" menu of the page, and clicks the action with exactly this name."""
+        menu = self.front.locator(".action-menu")
+        menu.get_by_text("More").click()
+        menu.get_by_role("button", name=name, exact=True).click()
+
     def fill(self, fields):
         """Sets form controls by their labels."""
         for label, value in fields.items():

@@ -77,17 +77,17 @@ def test_a_button_pressed_during_an_outage_works_afterwards(console, fresh):
     server.create("orders")
     page = open_live(console, server, "orders")
     server.kill()
-    console.click("Trim")
+    console.choose("Trim")
     console.see("This page reloads when the server is back.")
     with page.expect_event("load"):
         server.start()
-    console.click("Trim")
+    console.choose("Trim")
     console.see("Trim orders")
 
 
 def test_a_trim_needs_its_own_click_and_spares_a_stream_that_was_replaced(console, server, stream):
     page = console.open(server, f"/console/streams/{stream}?tab=settings")
-    console.click("Trim")
+    console.choose("Trim")
     console.fill({"Delete": "all"})
     console.click("Review")
     confirm = page.get_by_role("button", name="Delete records")

@@ -129,7 +129,7 @@ def test_operate_the_sqlite_destination(console, server, tmp_path):
 
     console.click("Pause")
     server.wait_for("export", "paused")
-    console.click("Reset")
+    console.choose("Reset")
     console.fill({"Type export to confirm": "export"})
     console.click("Reset")
     console.see("Reset the connector.")
@@ -141,7 +141,7 @@ def test_operate_the_sqlite_destination(console, server, tmp_path):
     expect(console.rows("Connectors").filter(has_text="export")).to_contain_text("destination-sqlite")
     console.screenshot("connectors")
     console.click("export")
-    console.click("Delete")
+    console.choose("Delete")
     console.fill({"Type export to confirm": "export"})
     console.click("Delete")
     console.see("Deleted the connector export.")
@@ -161,7 +161,7 @@ def test_dismiss_and_repair_a_copy_and_edit_its_dead_letter_stream(console, serv
     console.click("Dismiss")
     wait_for_no_problems(server, "copied")
 
-    console.click("Reset")
+    console.choose("Reset")
     console.fill({"Replace all rows of the target table": True, "Type copied to confirm": "copied"})
     console.click("Reset")
     copy.expect((2, 2), (3, 3))

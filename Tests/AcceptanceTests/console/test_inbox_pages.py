@@ -19,7 +19,7 @@ def test_create_inspect_rotate_and_delete_an_inbox(console, fresh):
     console.fill({"Secret": "another"})
     console.click("Rotate")
     console.see("Previous secret")
-    console.click("Delete")
+    console.choose("Delete")
     console.dialog.get_by_role("textbox").fill("github")
     console.click("Delete")
     console.see("No inboxes yet")

@@ -6,6 +6,8 @@ import os
 import random
 import subprocess
 
+import pytest
+
 SEED = int(os.environ.get("SEED", "1"))
 CHARACTERS = "ab '\"\\$`!*;&|<>(){}[],:#~=@\n\t\r\x1b\x7f\u0085\u202e\u2028é😀"
 NUMBERS = ["0", "-0", "1.50", "1e400", "-1E-400", "12345678901234567890", "9007199254740993", "0.1000000000000000055"]
@@ -73,17 +75,20 @@ def test_updating_a_tree_gives_the_same_result_as_building_it(console, server):
     assert differences == []
 
 
-def test_any_pipeline_is_drawn_within_the_limit_with_all_its_edges_and_no_overlap(console, server):
+@pytest.mark.parametrize("layout", ["layOut", "layOutVertically"])
+def test_any_pipeline_is_drawn_within_the_limit_with_all_its_edges_and_no_overlap(console, server, layout):
     chance = random.Random(SEED)
     pipelines = [
         [{"name": f"q{number}", "inputs": [f"s{chance.randrange(size)}" for _ in range(chance.randint(1, 3))],
           "into": f"s{chance.randrange(size)}"} for number in range(size)] for size in [*range(1, 25), 3000]]
-    drawings = json.loads(run(console, server, "../pipeline/graph", """async ({buildGraph, choose}, pipelines) => {
-      const {layOut} = await import("/console/assets/pipeline/layout.js");
-      const drawings = JSON.parse(pipelines).map(
+    drawings = json.loads(run(console, server, "../pipeline/graph", """async ({buildGraph, choose}, input) => {
+      const {layout, pipelines} = JSON.parse(input);
+      const layouts = await import("/console/assets/pipeline/layout.js");
+      const layOut = group => layouts[layout](group, 330);
+      const drawings = pipelines.map(
         items => choose([...buildGraph([{type: "query", items}], []).values()], "q0").groups.map(layOut));
       return JSON.stringify(drawings, (_, value) => value?.name ?? value);
-    }""", json.dumps(pipelines)))
+    }""", json.dumps({"layout": layout, "pipelines": pipelines})))
     for queries, groups in zip(pipelines, drawings, strict=True):
         shown = [box["vertex"] for group in groups for box in group["boxes"]]
         assert "q0" in shown and len(set(shown)) == len(shown) <= 80

@@ -41,6 +41,9 @@ def test_the_graph_shows_lag_and_problems_and_pages_link_to_their_neighbours(con
     console.click("Show in pipeline")
     expect(names).to_have_text(["shop", "orders", "totals", "board"])
     page.set_viewport_size(PHONE)
+    for name in names.all():
+        expect(name).to_be_in_viewport(ratio=1)
+    expect(page.locator(".edge")).to_have_count(3)
     console.check_fits()
     assert not [url for url in urls if "codemirror" in url]
 
@@ -89,11 +92,16 @@ def test_a_webhook_has_charts_of_its_lag_success_and_latency(console, fresh):
     attempts = [
         {"started_at": f"2020-01-01T12:0{minute}:00.000Z", "status": status, "latency": latency}
         for minute, status, latency in [(1, "failed", "2s"), (1, "succeeded", "40ms"), (0, "succeeded", "10ms")]]
+    attempts.insert(0, {"started_at": "2020-01-01T12:04:00.000Z", "status": "failed", "latency": "1s", "cause": "test"})
     console.page.route("**/attempts?*", lambda route: route.fulfill(json={"items": attempts}))
     page = console.open(server, "/console/subscriptions/hook")
     console.see("66.6% of the last 3 attempts")
     server.append_lines("orders", range(1500))
     expect(page.locator(".legend")).to_have_text(
-        ["Records 1.5K", "Acknowledged 0", "Successful 50%", "Median 40 ms95th percentile 2 s"])
-    expect(page.locator(".y-axis").first.locator("span")).to_have_text(["2K", "1K", "0"])
+        ["Successful 50%", "Median 40 ms95th percentile 2 s", "Records 1.5K", "Acknowledged 0"])
+    expect(page.locator(".y-axis").nth(2).locator("span")).to_have_text(["2K", "1K", "0"])
+    success = page.locator(".chart", has_text="Success rate")
+    expect(success.locator(".line"), "no line crosses the minute without attempts").to_have_attribute("d", "")
+    expect(success.locator(".dots")).to_have_attribute("d", "M0.00,0.00h0M100.00,50.00h0")
+    expect(success.locator(".x-axis")).to_contain_text("Europe/Berlin")
     console.check_accessibility()

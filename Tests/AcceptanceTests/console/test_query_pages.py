@@ -6,7 +6,7 @@ from support.tokens import Tokens
 
 
 def confirm(console, action, name):
-    console.click(action)
+    console.choose(action)
     console.fill({f"Type {name} to confirm": name})
     console.click(action)
     expect(console.dialog).to_be_hidden()

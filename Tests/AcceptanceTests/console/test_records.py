@@ -136,7 +136,8 @@ def test_fields_are_columns_and_a_phone_shows_records_first(console, server, str
     server.append_lines(stream, values_sent)
     console.page.set_viewport_size(PHONE)
     page = console.open(server, f"/console/streams/{stream}?from=earliest")
-    expect(page.locator("th")).to_have_text(["Details", "Time", "Offset", "id", MARKUP[0], *list(wide)[1:11], "Other"])
+    expect(page.locator("th")).to_have_text(
+        ["Details", "Time (Europe/Berlin)", "Offset", "id", MARKUP[0], *list(wide)[1:11], "Other"])
     first = console.rows("Records").first
     expect(first.locator("td")).to_contain_text(["12345678901234567890", json.dumps({"a": [MARKUP[1]]})])
     expect(values(console)).to_have_text(["", "2 more fields", "[1]"])

@@ -50,7 +50,7 @@ def test_sign_in_scopes_and_sign_out(console, fresh):
     expect(console.rows("Records").locator("td:last-child")).to_have_text(["7"])
     expect(page.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(
         ["Overview", "Pipeline", "Streams", "Views", "Inboxes", "API reference"])
-    expect(page.locator(".page-header button")).to_have_text(["Find key"])
+    expect(page.locator(".page-header :is(button, summary)")).to_have_text(["Find key"])
     command = console.copied()
     assert "$MILLRACE_TOKEN" in command and reader not in command
     assert page.evaluate("document.cookie + localStorage.length + sessionStorage.length") == "00"
@@ -78,7 +78,7 @@ def test_a_revoked_token_leads_back_to_sign_in(console, fresh):
     root = create_token(server, "root", ["admin"])
     page = console.open(server, "/console/streams/orders", create_token(server, "writer", ["streams:append:*"], root))
     expect(page.get_by_role("button", name="Append record")).to_be_visible()
-    expect(page.locator(".tabs a")).to_have_text(["Shards", "Readers and writers", "Settings"])
+    expect(page.locator(".tabs a")).to_have_text(["Shards", "Storage", "Readers and writers", "Rejections", "Settings"])
     server.request("DELETE", "/v1/tokens/writer", headers={"Authorization": f"Bearer {root}"})
     console.click("Settings")
     console.see("Sign in to Millrace")

@@ -11,7 +11,7 @@ def test_create_with_expiry_find_a_key_and_close(console, server, name):
     created = server.get(f"/v1/streams/{name}").json
     assert (created["idle_ttl"], created["content_type"]) == ("1h", "application/json")
     server.append(name, {"id": "ada"}, query="?key_pointer=/id")
-    console.click("Close stream")
+    console.choose("Close stream")
     console.see("All later appends will be rejected.")
     console.click("Close stream")
     console.see("End of stream")

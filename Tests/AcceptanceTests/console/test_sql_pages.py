@@ -255,7 +255,7 @@ def test_create_and_change_the_filter_of_a_subscription(console, server, stream)
     [message] = server.request("POST", f"{path}:pull", {"wait": "30s"}).json["messages"]
     assert message["record"]["value"] == {"twice": 6}
     page.reload()
-    expect(page.locator('dt:text-is("Filtered out") + dd')).to_have_text("2 records")
+    expect(page.locator('dt:text-is("Filtered out") + dd')).to_have_text("2 records since server start")
     console.see("n * 2 AS twice")
     console.screenshot("filter-subscription")
 

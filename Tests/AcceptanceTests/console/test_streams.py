@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from console.harness import expect
+from console.harness import PHONE, expect
 from support import query_api
 
 
@@ -24,7 +24,7 @@ def test_search_sort_and_paging(console, fresh):
     expect(names.first).to_have_text("s47")
     console.click("Records")
     expect(console.rows("Streams").first).to_contain_text("1,200")
-    expect(page.locator("th[aria-sort=descending]")).to_have_text("Records")
+    expect(page.locator("th[aria-sort=descending] > *")).to_have_text(["Records", "stored now"])
     console.check_accessibility()
     assert "search=7&sort=records" in console.copied() and page.url.endswith("?search=7&sort=records")
     console.front.get_by_label("Search streams").fill("nothing")
@@ -82,10 +82,37 @@ def test_a_shorter_retention_is_confirmed_with_the_number_of_records(console, se
     expect(console.page.locator(".facts")).to_contain_text("Keep records for1s")
 
 
+def test_destructive_actions_are_in_a_menu_that_works_with_the_keyboard(console, server, stream):
+    page = console.open(server, f"/console/streams/{stream}")
+    more, items = page.locator(".action-menu summary"), page.locator(".action-menu").get_by_role("button")
+    console.see("This stream has no records")
+    expect(items).to_have_count(0)
+    more.press("Enter")
+    server.append(stream, 1)
+    expect(page.locator(".inline-stats")).to_contain_text("Stored records1")
+    expect(items, "the menu stays open while the page refreshes").to_have_text(["Trim", "Close stream", "Delete"])
+    console.check_accessibility()
+    console.screenshot("stream-menu")
+    for key, focused, count in [
+            ("Tab", "Trim", 3), ("ArrowUp", "Delete", 3), ("Escape", "More", 0), ("ArrowDown", "Trim", 3),
+            ("ArrowDown", "Close stream", 3), ("Enter", "Cancel", 0), ("Escape", "More", 0), ("Space", "More", 3),
+            ("Shift+Tab", "Append record", 0)]:
+        page.keyboard.press(key)
+        expect(page.locator(":focus")).to_have_text(focused)
+        expect(items).to_have_count(count)
+    page.set_viewport_size(PHONE)
+    more.click()
+    expect(items.last).to_be_in_viewport(ratio=1)
+    page.get_by_role("heading", level=1).click()
+    expect(items).to_have_count(0)
+
+
 def test_trim_previews_its_effect(console, server, stream):
     server.append_lines(stream, [{"n": n} for n in range(10)])
     console.open(server, f"/console/streams/{stream}")
-    console.click("Trim")
+    expect(console.rows("Records")).to_have_count(10)
+    assert console.rows("Records").first.bounding_box()["y"] < 360
+    console.choose("Trim")
     console.fill({"Delete": "offset", "Offset": "4"})
     console.click("Review")
     console.see("4 records before offset 4 of shard 0 will be deleted, and 6 will remain")
@@ -93,7 +120,7 @@ def test_trim_previews_its_effect(console, server, stream):
     assert len(server.read_all(stream)) == 10
     console.click("Delete records")
     expect(console.rows("Records")).to_have_count(6)
-    console.click("Trim")
+    console.choose("Trim")
     console.fill({"Time (Europe/Berlin)": "2999-01-01T00:00"})
     console.click("Review")
     console.fill({f"Type {stream} to confirm": stream})

@@ -1,6 +1,7 @@
 """The console's pages for pull subscriptions and webhooks."""
 
 import subprocess
+import urllib.parse
 
 import pytest
 
@@ -64,7 +65,7 @@ def test_create_edit_list_and_delete_a_pull_subscription(console, server, stream
     command = subprocess.run(["bash", "-c", console.copied()], capture_output=True, text=True, check=True)
     assert f'"name":"{name}"' in command.stdout
     console.click(name)
-    console.click("Delete")
+    console.choose("Delete")
     console.fill({f"Type {name} to confirm": name})
     console.click("Delete")
     console.see("Deleted the subscription")
@@ -177,9 +178,10 @@ def test_diagnose_and_repair_a_failing_webhook(console, hook_server, name):
     server = hook_server
     server.create(name)
     with Receiver(lambda _: (422, {}, MARKUP.encode())) as receiver:
-        page = console.open(server, f"/console/subscriptions?stream={name}")
-        console.click("Create subscription")
-        console.fill({"Name": name, "Delivery": "webhook", "Endpoint URL": receiver.url})
+        page = console.open(server, f"/console/webhooks?stream={name}")
+        console.see("No webhooks yet")
+        console.click("Create webhook")
+        console.fill({"Name": name, "Endpoint URL": receiver.url})
         page.get_by_text("Advanced settings").click()
         console.click("Add header")
         console.fill({"Retry delays": "1h"})
@@ -190,6 +192,9 @@ def test_diagnose_and_repair_a_failing_webhook(console, hook_server, name):
         first_secret = console.copied("Copy the secret")
         console.screenshot("webhook-secret")
         console.click("Done")
+        page.get_by_role("navigation", name="Main").get_by_role("link", name="Webhooks").click()
+        console.rows("Webhooks").filter(has_text=receiver.url).get_by_role("link", name=name).click()
+        expect(page.locator(".facts").get_by_text(receiver.url)).to_be_in_viewport()
 
         server.append(name, '{"amount":12345678901234567890}', raw=True)
         assert receiver.is_signed(receiver.wait_posts(1)[0], [first_secret])
@@ -235,6 +240,21 @@ def test_diagnose_and_repair_a_failing_webhook(console, hook_server, name):
     server.request("DELETE", f"/v1/subscriptions/{name}")
 
 
+def test_the_list_of_webhooks_searches_beyond_pages_of_pull_subscriptions(console, server):
+    """The test supplies short pages, because real ones would need more than 1,000 subscriptions."""
+    def respond(route):
+        number = int(urllib.parse.parse_qs(route.request.url).get("page_token", ["0"])[0])
+        delivery = {"type": "webhook", "url": "https://example.com"} if number == 6 else {"type": "pull"}
+        items = [{"name": f"s{number}", "stream": "orders", "state": "active", "delivery": delivery}]
+        route.fulfill(json={"items": items, "next_page_token": str(number + 1) if number < 7 else ""})
+
+    console.page.route("**/v1/subscriptions?*", respond)
+    console.open(server, "/console/webhooks")
+    console.see("No webhooks on this page")
+    console.click("Next")
+    expect(console.rows("Webhooks").get_by_role("link")).to_have_text(["s6"])
+
+
 def test_a_consumer_token_sees_only_its_subscription_and_no_controls(console, fresh):
     server = fresh().start()
     own = "w" * 255
@@ -253,7 +273,7 @@ def test_a_consumer_token_sees_only_its_subscription_and_no_controls(console, fr
     console.click("In flight")
     console.click("Details of 0/0")
     console.see("Showing the record requires the scope")
-    expect(page.locator(".page-header").get_by_role("button")).to_have_text(["Copy as curl"])
+    expect(page.locator(".page-header :is(button, summary)")).to_have_text(["Copy as curl"])
     console.screenshot("subscription-long")
     page.set_viewport_size({"width": 390, "height": 844})
     console.check_fits()
