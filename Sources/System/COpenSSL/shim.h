@@ -82,3 +82,18 @@ static inline EVP_PKEY *millrace_ec_key(const char *curve, const void *point, si
   OSSL_PARAM_BLD_free(numbers);
   return key;
 }
+
+// Hashes without a provider context, whose allocation costs more than hashing a short input.
+static inline void millrace_SHA256(const void *bytes, size_t count, void *digest) {
+#ifdef OPENSSL_NO_DEPRECATED_3_0
+  SHA256(bytes, count, digest);
+#else
+#pragma clang diagnostic push
+#pragma clang diagnostic ignored "-Wdeprecated-declarations"
+  SHA256_CTX context;
+  SHA256_Init(&context);
+  SHA256_Update(&context, bytes, count);
+  SHA256_Final(digest, &context);
+#pragma clang diagnostic pop
+#endif
+}

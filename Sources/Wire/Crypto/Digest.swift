@@ -7,8 +7,9 @@ public enum Digest {
 
   /// Returns the digest that deduplication stores: the first 16 bytes of the SHA-256, as two big-endian integers.
   public static func bodyDigest(of bytes: UnsafeRawBufferPointer) -> BodyDigest {
-    withSHA256(of: bytes) { digest in
-      BodyDigest(
+    withUnsafeTemporaryAllocation(byteCount: sha256Bytes, alignment: 8) { digest in
+      millrace_SHA256(bytes.baseAddress, bytes.count, digest.baseAddress)
+      return BodyDigest(
         high: UInt64(bigEndian: digest.loadUnaligned(fromByteOffset: 0, as: UInt64.self)),
         low: UInt64(bigEndian: digest.loadUnaligned(fromByteOffset: 8, as: UInt64.self)))
     }
@@ -19,7 +20,23 @@ public enum Digest {
   }
 
   public static func sha256(_ bytes: UnsafeRawBufferPointer) -> [UInt8] {
-    withSHA256(of: bytes) { Array($0) }
+    sha256(bytes, betweenSteps: {})
+  }
+
+  /// Calls `betweenSteps` after every 64 KiB that more input follows.
+  package static func sha256(_ bytes: UnsafeRawBufferPointer, betweenSteps: () -> Void) -> [UInt8] {
+    let (context, stepBytes) = (EVP_MD_CTX_new(), 64 << 10)
+    defer { EVP_MD_CTX_free(context) }
+    var result = EVP_DigestInit_ex(context, algorithm, nil)
+    for start in stride(from: 0, to: bytes.count, by: stepBytes) {
+      if start > 0 { betweenSteps() }
+      result &= EVP_DigestUpdate(
+        context, bytes.baseAddress! + start, min(stepBytes, bytes.count - start))
+    }
+    var digest = [UInt8](repeating: 0, count: sha256Bytes)
+    result &= EVP_DigestFinal_ex(context, &digest, nil)
+    precondition(result == 1, "SHA-256 failed")
+    return digest
   }
 
   /// Only for protocols that require MD5. Returns nil if OpenSSL does not offer it, as in FIPS mode.
@@ -39,17 +56,4 @@ public enum Digest {
     }
     return algorithm
   }()
-
-  private static func withSHA256<Result>(
-    of bytes: UnsafeRawBufferPointer, _ body: (UnsafeRawBufferPointer) -> Result
-  ) -> Result {
-    withUnsafeTemporaryAllocation(byteCount: sha256Bytes, alignment: 8) { target in
-      var written: UInt32 = 0
-      let result = EVP_Digest(
-        bytes.baseAddress, bytes.count, target.baseAddress?.assumingMemoryBound(to: UInt8.self),
-        &written, algorithm, nil)
-      precondition(result == 1 && written == sha256Bytes, "SHA-256 failed")
-      return body(UnsafeRawBufferPointer(target))
-    }
-  }
 }
