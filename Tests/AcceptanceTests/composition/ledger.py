@@ -98,6 +98,11 @@ class Ledger(Resource):
         self.uploaded |= found
         return found
 
+    def versions_with(self, keys):
+        """Searches every version of every object, of all stores and streams."""
+        versions = self.graph.deployment.bucket.versions()
+        return sorted(url for url, data in versions.items() if keys & {key for key, _ in find_marks(data)})
+
     def wait_until_uploaded(self):
         """Waits until the records so far are only in the bucket."""
         def offset(name):
@@ -108,6 +113,7 @@ class Ledger(Resource):
 
     def erase(self):
         """Erases one more key, and repeats the erasures that a restore has lost, as the manual says."""
+        wait_until(lambda: self.versions_with({self.keys[0]}), "the search of the bucket to find the key")
         with self.graph.traffic_lock:
             self.erased.add(self.keys.pop(0))
             self.keys.append(self.new_key())
@@ -121,6 +127,9 @@ class Ledger(Resource):
             lambda: admin.get(f"{self.path}/erasures/{erasure['erasure']['id']}"), "the erasure to finish",
             accept=lambda status: status["state"] == "done")
         assert not {key for key, _ in self.read_bucket()} & self.erased, "The bucket still has erased keys"
+        if self.graph.deployment.binary == BINARY:  # An earlier release leaves the old versions.
+            versions = self.versions_with(self.erased)
+            assert not versions, f"These object versions still have erased keys: {versions}"
         if self.has_copies:
             traces = [
                 f"{directory}/{name}" for directory in self.graph.deployment.data_directories

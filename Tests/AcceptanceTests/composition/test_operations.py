@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from support.buckets import VersionedBucket
 from support.earlier_release import BEFORE, earlier_release_has
 from support.server import BINARY, LONG
 
@@ -13,6 +14,12 @@ from .stores import ClusterStore, ServerStore
 
 IS_FULL_LENGTH = LONG or "SEEDS" in os.environ
 FULL_ROUNDS = 12 if BEFORE else 10
+
+
+@pytest.fixture
+def bucket():
+    with VersionedBucket() as made:
+        yield made
 
 
 def run_seed(store_class, directory, bucket, seed_offset, short_rounds, options):

@@ -7,12 +7,9 @@ from xml.etree import ElementTree
 import pytest
 
 from support.bucket_service import service
-from support.buckets import expand, s3_error
+from support.buckets import VERSIONING, expand, s3_error
 from support.erased_stream import ErasedStream
 from support.polling import until
-
-VERSIONING = (b'<VersioningConfiguration xmlns="http://s3.amazonaws.com/doc/2006-03-01/">'
-              b"<Status>Enabled</Status></VersioningConfiguration>")
 
 
 def call(method, target, body=b""):

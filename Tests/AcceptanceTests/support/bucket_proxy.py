@@ -9,7 +9,7 @@ import urllib.parse
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from support.bucket_service import BUCKET, Reply, Service
+from support.bucket_service import BUCKET, VERSIONED_BUCKET, Reply, Service
 
 
 @dataclass
@@ -108,7 +108,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         proxy, url = self.server, urllib.parse.urlsplit(self.path)
         headers = {name.lower(): value for name, value in self.headers.items()}
         length = int(headers.get("content-length", 0))
-        name = urllib.parse.unquote(url.path).removeprefix(f"/{BUCKET}").removeprefix("/").removeprefix(proxy.prefix)
+        path = urllib.parse.unquote(url.path).removeprefix(f"/{BUCKET}").removeprefix(f"/{VERSIONED_BUCKET}")
+        name = path.removeprefix("/").removeprefix(proxy.prefix)
         call = Call(
             self.command, self.path, name, dict(urllib.parse.parse_qsl(url.query)), headers, self.rfile.read(length),
             self.client_address[1])

@@ -18,6 +18,7 @@ from support.server import PATIENCE, ROOT, free_port
 
 KIND = os.environ.get("MILLRACE_TEST_S3", "moto")
 BUCKET = "millrace-test"
+VERSIONED_BUCKET = "millrace-versions"
 REGION = "us-east-1"
 KEY_ID = "TESTACCESSKEYID"
 SECRET = "test/secret+key=0123456789"

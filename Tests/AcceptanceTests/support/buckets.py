@@ -7,27 +7,31 @@ import ssl
 import tempfile
 from pathlib import Path
 from typing import Self
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 from xml.etree import ElementTree
 
 import zstandard
 
 from support.bucket_proxy import Call, FaultProxy, Forward, s3_error
-from support.bucket_service import BUCKET, KEY_ID, REGION, SECRET, Reply, service
+from support.bucket_service import BUCKET, KEY_ID, REGION, SECRET, VERSIONED_BUCKET, Reply, service
 
-__all__ = ["Bucket", "Call", "Forward", "Reply", "s3_error"]
+__all__ = ["Bucket", "Call", "Forward", "Reply", "VersionedBucket", "s3_error"]
 
 FAST_TIERING = {
     "tier_object_size": "64KiB", "tier_upload_interval": "200ms", "tier_delete_after": "1s",
     "tier_snapshot_interval": "1s", "erase_interval": "200ms"}
+VERSIONING = (b'<VersioningConfiguration xmlns="http://s3.amazonaws.com/doc/2006-03-01/">'
+              b"<Status>Enabled</Status></VersioningConfiguration>")
 
 
 class Bucket:
     """Object names are relative to the prefix. The methods bypass the proxy, so its faults do not affect them."""
 
+    bucket_name = BUCKET
+
     def __init__(self, suffix: str = "", tls: ssl.SSLContext | None = None) -> None:
         self.prefix = f"{secrets.token_hex(6)}{suffix}/"
-        self.url = f"s3://{BUCKET}/{self.prefix[:-1]}"
+        self.url = f"s3://{self.bucket_name}/{self.prefix[:-1]}"
         self.proxy = FaultProxy(service(), self.prefix, tls)
         self.endpoint = f"{'https' if tls else 'http'}://127.0.0.1:{self.proxy.server_port}"
         self._folder = tempfile.TemporaryDirectory(prefix="millrace-bucket-")
@@ -59,7 +63,8 @@ class Bucket:
         """Lists the objects whose names contain `part`. The bucket check's objects are listed only for "/checks/"."""
         sizes, continuation = {}, ""
         while True:
-            reply = service().call("GET", f"/{BUCKET}?{continuation}list-type=2&prefix={quote(self.prefix, safe='')}")
+            query = f"{continuation}list-type=2&prefix={quote(self.prefix, safe='')}"
+            reply = service().call("GET", f"/{self.bucket_name}?{query}")
             assert reply.status == 200, reply
             page = ElementTree.fromstring(reply.body)
             for entry in page.findall("{*}Contents"):
@@ -96,11 +101,48 @@ class Bucket:
         return {name: expand(data) for name, data in self.objects(part).items()}
 
     def _call(self, method: str, name: str, body: bytes = b"") -> bytes:
-        reply = service().call(method, f"/{BUCKET}/{quote(self.prefix + name)}", body)
+        reply = service().call(method, f"/{self.bucket_name}/{quote(self.prefix + name)}", body)
         if reply.status == 404:
             raise KeyError(name)
         assert reply.status < 300, reply
         return reply.body
+
+
+class VersionedBucket(Bucket):
+    """Keeps the old versions of deleted and replaced objects."""
+
+    bucket_name = VERSIONED_BUCKET
+
+    def __init__(self) -> None:
+        super().__init__()
+        service().call("PUT", f"/{self.bucket_name}")
+        reply = service().call("PUT", f"/{self.bucket_name}?versioning=", VERSIONING)
+        assert reply.status == 200, reply
+        self._contents: dict[str, bytes] = {}
+
+    def versions(self) -> dict[str, bytes]:
+        """Returns the decompressed content of every current and old version, by its URL."""
+        urls = self._version_urls()
+        for url in urls - self._contents.keys():
+            reply = service().call("GET", url)
+            # A version can be deleted after the listing.
+            assert reply.status == 200 or url not in self._version_urls(), reply
+            self._contents[url] = expand(reply.body) if reply.status == 200 else b""
+        return {url: self._contents[url] for url in urls}
+
+    def _version_urls(self) -> set[str]:
+        urls, query = set(), {"prefix": self.prefix, "versions": ""}
+        while True:
+            reply = service().call("GET", f"/{self.bucket_name}?{urlencode(sorted(query.items()), quote_via=quote)}")
+            assert reply.status == 200, reply
+            page = ElementTree.fromstring(reply.body)
+            for entry in page.findall("{*}Version"):
+                key, version = (quote(entry.findtext(field, "")) for field in ("{*}Key", "{*}VersionId"))
+                urls.add(f"/{self.bucket_name}/{key}?versionId={version}")
+            if page.findtext("{*}IsTruncated") != "true":
+                return urls
+            query["key-marker"] = page.findtext("{*}NextKeyMarker", "")
+            query["version-id-marker"] = page.findtext("{*}NextVersionIdMarker", "")
 
 
 def _flags(settings: dict[str, object]) -> list[str]:
