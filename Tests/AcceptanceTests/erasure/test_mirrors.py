@@ -5,9 +5,11 @@ import random
 
 import pytest
 
+from support.connectors import ConnectorServer
+from support.consumers import settle, subscribe, take
 from support.erased_stream import AT_ONCE, file_contents, wait_blocked, wait_done
 from support.polling import until
-from support.query_api import Replica, change, create, rows
+from support.query_api import Replica, change, create, rows, wait_for_records
 from support.server import drawn_seed
 
 DELETES = (None, {"_ab_cdc_deleted_at": "2026-01-01T00:00:00Z"})
@@ -141,3 +143,32 @@ def test_a_reader_that_never_returns_is_named_and_a_reader_without_a_delete_dela
     wait_done(server, second)
     assert "missed_by" not in server.get(first).json and stored(server, "users") == []
     assert server.get(second).json["missed_by"] == [{"type": "subscription", "name": "abandoned"}]
+
+
+def test_the_dead_letter_of_a_kept_delete_does_not_quote_it(tmp_path):
+    key, marked = "ada@example.com", DELETES[1] | {"mail": "ada@example.com"}
+    with contextlib.closing(ConnectorServer(tmp_path / "server", ["destination-sqlite"], AT_ONCE)) as server:
+        server.start().create("users", {"table": True})
+        server.create("dead")
+        subscribe(server, "worker", "users", ordering="none", dead_letter={"stream": "dead"})
+        # The filter fails for every record, because the keys are not JSON.
+        server.connect(
+            "copy", "destination-sqlite", {"path": str(tmp_path / "copy.db")}, stream="users", target="t",
+            mode="append", filter={"where": "json(_key) IS NULL"}, dead_letter={"stream": "dead"})
+        change(server, "users", [("bob", {"n": 0})])
+        wait_for_records(server, "dead", 1)
+        assert server.request("POST", "/v1/connectors/copy:pause").status == 200
+        server.wait_for("copy", "paused")
+        change(server, "users", [(key, marked), (key, {"n": 1})])
+        erasure = server.request("POST", "/v1/streams/users:erase", {"key": key, "cascade": True}).json["erasure"]
+        messages = take(server, "worker", 3)
+        assert [one["record"]["value"] for one in messages] == [{"n": 0}, marked, None]
+        settle(server, "worker", term=[{"ack_id": one["ack_id"], "reason": one["record"]["key"]} for one in messages])
+        wait_for_records(server, "dead", 4)
+        server.request("POST", "/v1/connectors/copy:resume")
+        wait_done(server, f"/v1/streams/users/erasures/{erasure['id']}")
+        assert [name for name, data in file_contents(server.directory) if key.encode() in data] == []
+        letters = server.read_all("dead")
+        assert [one["key"] for one in letters[:2]] == ["bob", "bob"] and "millrace-connector" in letters[-1]["headers"]
+        for one in letters[2:]:
+            assert (one.get("key"), one["value"], one["headers"]["millrace-reason"]) == (None, None, "erased")

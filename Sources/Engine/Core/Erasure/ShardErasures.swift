@@ -33,6 +33,23 @@ final class ShardErasures: Sendable {
   }
 
   func masked(_ chunk: FrameChunk) -> FrameChunk { mask?.apply(to: chunk) ?? chunk }
+
+  fileprivate func keepsDelete(of key: UnsafeRawBufferPointer, at offset: Offset) -> Bool {
+    let hash = KeyHash.xxh64(key)
+    return erasures.pending.contains { erasure in
+      erasure.keptDeletes != nil && offset < erasure.ends[index]
+        && erasure.keys.contains { $0.hash == hash && $0.matches(key) }
+    }
+  }
+}
+
+extension Shard {
+  /// Whether the record deletes an erased key, and is readable only until the stream's readers have settled it. Its
+  /// dead letter must not quote it, because the key may already have been erased from the dead-letter stream.
+  package func isKeptDelete(key: UnsafeRawBufferPointer?, at offset: Offset) -> Bool {
+    guard let key, let erasures else { return false }
+    return erasures.keepsDelete(of: key, at: offset)
+  }
 }
 
 /// The streams that have unfinished erasures. Thread-safe.

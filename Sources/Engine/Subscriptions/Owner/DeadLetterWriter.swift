@@ -299,13 +299,20 @@ final class DeadLetterWriter {
   private func add(
     _ undeliverable: Undeliverable, _ record: RecordView, to builder: inout FrameBuilder
   ) {
+    let isErased = session.stream.shards[undeliverable.shardIndex]
+      .isKeptDelete(key: record.key, at: record.offset)
     let headers: [(String, String)] = [
       ("millrace-subscription", subscription.name), ("millrace-stream", subscription.spec.stream),
       ("millrace-shard", String(undeliverable.shardIndex)),
       ("millrace-offset", String(undeliverable.offset.rawValue)),
       ("millrace-deliveries", String(undeliverable.deliveries)),
-      ("millrace-reason", undeliverable.reason),
+      ("millrace-reason", isErased ? "erased" : undeliverable.reason),
     ]
+    guard !isErased else {
+      return Array("null".utf8).withUnsafeBytes {
+        builder.append($0, RecordAttributes(), adding: headers)
+      }
+    }
     builder.append(record.value, RecordAttributes(of: record), adding: headers)
   }
 

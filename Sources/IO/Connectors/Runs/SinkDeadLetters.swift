@@ -148,6 +148,13 @@ package final class SinkDeadLetters {
     _ value: UnsafeRawBufferPointer, _ attributes: RecordAttributes,
     at origin: (shard: Int, offset: Offset)?, reason: String, _ message: String
   ) {
+    if let origin, source.shards[origin.shard].isKeptDelete(key: attributes.key, at: origin.offset)
+    {
+      return Array("null".utf8).withUnsafeBytes {
+        add(
+          $0, RecordAttributes(), at: origin, reason: "erased", "The record deletes an erased key.")
+      }
+    }
     let headers = DeadLetterHeaders.make(
       owner: ("connector", connector.name), stream: source.name, origin: origin, reason: reason,
       message: message)
