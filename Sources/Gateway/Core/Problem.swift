@@ -238,6 +238,8 @@ extension Problem {
       self.init(
         .damaged, "\(file) is corrupt at byte \(position): \(reason). Run millrace verify.",
         facts: [("file", .text(file)), ("position", .text(String(position)))])
+    case .lost(let cause) where error == .catalogOutdated:
+      self.init(.catalogFailed, "The records cannot be read: \(cause). Retry the request.")
     case .lost(let cause):
       guard let reason = error.bucketFailure else {
         self.init(.storageFailed, "The storage backend did not respond: \(cause)")

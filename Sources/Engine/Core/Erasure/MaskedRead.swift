@@ -27,7 +27,7 @@ struct MaskedRead: Sendable {
       else { return finish(chunk, readAfter: completed) }
       freshness.reload(in: engine, on: executor) { error in
         guard error != nil else { return finish(chunk, readAfter: completed) }
-        reply(.failed(.lost("this node was unreachable, and cannot reload the catalog yet")))
+        reply(.failed(.catalogOutdated))
       }
     }
   }
@@ -38,4 +38,10 @@ struct MaskedRead: Sendable {
     guard erasures.completedThrough == completed else { return start() }
     reply(.frames(erasures.masked(chunk)))
   }
+}
+
+extension LogError {
+  /// The node may have missed an erasure, so it must not yield records.
+  package static let catalogOutdated = LogError.lost(
+    "this node was unreachable, and cannot reload the catalog yet")
 }
