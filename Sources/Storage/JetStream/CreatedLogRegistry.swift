@@ -13,7 +13,7 @@ enum LogLocation: Sendable, Equatable {
 /// Replies on `executor`. A lookup can miss a recent entry, so only a successful `add` proves that there was none.
 struct CreatedLogRegistry {
   static let log = ReplicatedLogName("made")
-  private static let settings = ReplicatedLogSettings(subjects: ["made.>"], keepsLastOnly: true)
+  static let settings = ReplicatedLogSettings(subjects: ["made.>"], keepsLastOnly: true)
   let logs: any ReplicatedLogs
   let executor: any Executor
 

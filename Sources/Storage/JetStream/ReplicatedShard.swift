@@ -458,6 +458,12 @@ extension ReplicatedShard {
     let owner: StoreLoop = loop
     owner.context.relocated.entry(of: id) { [self] result in
       withExtendedLifetime(owner) {
+        if case .success(let entry) = result, entry.needsRepair, !isRemoved {
+          // After a failure, the next takeover or erasure repairs the entry.
+          owner.context.relocated.update(id, run: owner.random.next(), reply: { _ in }) {
+            $0.needsRepair ? nil : .sequenceMoved
+          }
+        }
         if let found = (try? result.get())?.relocation, found.log.number > locator.log.number {
           follow(found)
         }

@@ -142,7 +142,7 @@ final class ShardLocator {
   private func create(with first: LogAppend?, reply: @escaping LogCallback<Void>) {
     let policy = context.pools.policy
     guard messages == nil, policy.isEnabled(), policy.isEligible(shard) else {
-      return dedicated.create(reply: executor.confine(reply))
+      return createDedicated(reply: reply)
     }
     guard let first else {
       return executor.deliver(.failure(.undecided("the log made did not respond")), to: reply)
@@ -162,6 +162,23 @@ final class ShardLocator {
               checkIsOpen(pool, reply: reply)
             }
           })
+      })
+  }
+
+  /// A shard that has a copy but no entries has lost both registries, and must not start again empty.
+  private func createDedicated(reply: @escaping LogCallback<Void>) {
+    let original = dedicated
+    guard context.relocations.isEnabled else {
+      return original.create(reply: executor.confine(reply))
+    }
+    FormerLogs(shard, context).find(
+      in: [],
+      reply: onLocalSuccess(else: reply) { [self] (found: FormerLogs.Found) in
+        guard let copy = found.places.first(where: { $0.log.number > 0 }) else {
+          return original.create(reply: executor.confine(reply))
+        }
+        let name = ShardLogNames(copy.log).log.text
+        reply(.failure(.undecided("the entry for its copy \(name) is missing from the log moved")))
       })
   }
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from asking import is_whole, until
-from pooled import SMALL_POOLS, ModelStream, NodeClient, log_bytes, new_cluster, restart, send
+from pooled import PREFIX, SMALL_POOLS, ModelStream, NodeClient, log_bytes, nats, new_cluster, restart, send
 from restoring import command, restored
 from support.erased_stream import AT_ONCE, ENVELOPE, ErasedStream, file_contents
 
@@ -157,3 +157,62 @@ def test_a_former_log_is_kept_while_one_of_its_replicas_is_down() -> None:
         stream.wait_done(erasure)
         until(lambda: not traces(cluster, stream), "every server has applied the deletion")
         stream.check()
+
+
+def relocated_streams(cluster: Any) -> list[ErasedStream]:
+    """Returns a stream in a pool, one that has left its pool, and one that never had a pool."""
+    client = NodeClient(cluster["n1"])
+    streams = [ErasedStream(client, "pooled"), ErasedStream(client, "large"), ErasedStream(client, "wide", 2)]
+    while not any(size > 20_000 for size in log_bytes(cluster, "shard").values()):
+        streams[1].append("bob", size=20_000)
+    erase_in(cluster, streams)
+    return streams
+
+
+def erase_in(cluster: Any, streams: list[ErasedStream]) -> None:
+    for stream in streams:
+        stream.append("ada", "bob")
+    for stream, erasure in [(stream, stream.erase("ada")) for stream in streams]:
+        stream.wait_done(erasure)
+        assert traces(cluster, stream) == []
+        stream.check()
+
+
+def test_the_logs_moved_and_made_are_rebuilt_from_each_other(tmp_path: pathlib.Path) -> None:
+    with new_cluster(*AT_ONCE, *SMALL_POOLS) as cluster:
+        [node] = cluster.start().nodes
+        streams = relocated_streams(cluster)
+        for lost in ("moved", "made", "moved"):
+            node.kill()
+            assert nats(cluster, f"DELETE.{PREFIX}{lost}")["success"]
+            restart(cluster, node)
+            for stream in streams:
+                stream.append("cleo")
+                stream.check()
+        nats(cluster, f"DELETE.{PREFIX}moved")
+        erase_in(cluster, streams)
+        nats(cluster, f"DELETE.{PREFIX}moved")
+        assert command("backup", tmp_path / "backup.tar", "--url", node.url).returncode == 0
+        for stream in streams:
+            send(node, "DELETE", stream.path)
+        until(lambda: not copies(cluster), "the copies are deleted with their streams")
+    with restored(tmp_path / "backup.tar") as cluster:
+        for stream in streams:
+            stream.server = NodeClient(cluster["n1"])
+            stream.check()
+
+
+@pytest.mark.long
+def test_a_relocated_shard_does_not_start_empty_if_both_registries_are_lost() -> None:
+    with new_cluster(*AT_ONCE, *SMALL_POOLS) as cluster:
+        [node] = cluster.start().nodes
+        streams = relocated_streams(cluster)
+        node.kill()
+        before = copies(cluster)
+        for lost in ("moved", "made"):
+            nats(cluster, f"DELETE.{PREFIX}{lost}")
+        restart(cluster, node)
+        for stream in streams:
+            response = stream.server.read(stream.name, 0)
+            assert response.status >= 500, (stream.name, response)
+        assert sorted(copies(cluster)) == sorted(before)

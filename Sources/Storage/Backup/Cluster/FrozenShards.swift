@@ -20,7 +20,8 @@ final class FrozenShards: LogClient, Sendable {
       FrozenLogs(logs, at: cut.ends), options: options, loops: [executor], readers: [executor],
       time: time, random: Random(seed: 1))
     store.pools.start(PoolPolicy(isEnabled: { false }, isEligible: { _ in true }))
-    store.startRelocations(RelocationPolicy(isEnabled: cut.ends[.relocations] != nil))
+    // A cut without the log `moved` may have lost it.
+    store.startRelocations(RelocationPolicy(isEnabled: true))
   }
 
   typealias Opened = Result<(recovery: ShardRecovery, first: ReadOutcome), LogError>

@@ -75,7 +75,9 @@ final class PoolSurveyor {
             publish(
               logs, unlisted: registered.filter { !existing.contains($0) && !retired.contains($0) })
             let next = PoolID((existing.union(registered + retired).max()?.number ?? 0) + 1)
-            register(existing.subtracting(registered).ordered()) { [self] result in
+            let copies =
+              registered.isEmpty ? logs.compactMap { ShardLogID($0) }.filter { $0.number > 0 } : []
+            register(existing.subtracting(registered).ordered(), copies: copies) { [self] result in
               let usable = result.failure == nil ? existing : existing.intersection(registered)
               measure(pools.listed(usable.ordered(), extra: extra)) { _ in
                 reply(result.map { next })
@@ -124,8 +126,12 @@ final class PoolSurveyor {
   // MARK: Registering
 
   /// Registers the shards of these pools, and then the pools. They have shards only if the registry was lost.
-  private func register(_ unregistered: [PoolID], reply: @escaping LogCallback<Void>) {
+  /// - Parameter copies: dedicated logs whose shards would otherwise start again empty if `moved` is lost too.
+  private func register(
+    _ unregistered: [PoolID], copies: [ShardLogID], reply: @escaping LogCallback<Void>
+  ) {
     var found: [UInt64: [PoolID]] = [:]
+    for copy in copies { found[copy.shard.rawValue] = [] }
     let run = random.next()
     let addPools: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
       inBatches(unregistered[...], reply: reply) { [self] in
@@ -157,6 +163,7 @@ final class PoolSurveyor {
     let add: (LogLocation) -> Void = { [self] location in
       context.registry.add(shard, at: location, run: run) { reply($0.map { _ in }) }
     }
+    guard !subjects.isEmpty else { return add(.dedicated) }
     let choose: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
       let longest = subjects.max { $0.head.sequence < $1.head.sequence }!
       guard longest.head.sequence <= 1 else { return add(.pooled(longest.pool)) }

@@ -71,14 +71,21 @@ struct PoolRetirement {
   }
 
   /// Replies with nil if the pool no longer exists, and otherwise with what its deletion waits for.
-  func deleteIfEmpty(_ pool: PoolID, reply: @escaping LogCallback<RelocationStatus?>) {
+  /// - Parameter isRegistered: whether the registry is known to list the pool as retired.
+  func deleteIfEmpty(
+    _ pool: PoolID, isRegistered: Bool = false, reply: @escaping LogCallback<RelocationStatus?>
+  ) {
     list(
       pool,
       reply: onLocalSuccess(else: reply) { (usage: LogUsage?) in
         guard let usage else { return reply(.success(nil)) }
         let inUse = RelocationStatus.poolInUse(pool, shards: usage.numbers.map { ShardID($0) })
         guard usage.isRetired else { return retire(pool) { reply($0.map { _ in inUse }) } }
-        guard usage.logs.isEmpty else { return reply(.success(inUse)) }
+        guard usage.logs.isEmpty else {
+          guard !isRegistered else { return reply(.success(inUse)) }
+          // If the registry was lost, no node would move the remaining shards.
+          return context.relocated.add(retired: pool, run: run) { reply($0.map { _ in inUse }) }
+        }
         guard usage.outdatedReplicas.isEmpty else {
           return reply(
             .success(.replicasBehind(log: pool.log.text, servers: usage.outdatedReplicas)))
@@ -96,7 +103,7 @@ struct PoolRetirement {
       let retired = (try? result.get()) ?? []
       context.pools.retire(retired)
       inBatches(retired[...], of: 1, reply: finish) { pool, done in
-        deleteIfEmpty(pool) { result in
+        deleteIfEmpty(pool, isRegistered: true) { result in
           if case .success(nil) = result { return forget(pool) { _ in done(.success(())) } }
           if case .success(.poolInUse(_, let shards)?) = result {
             remaining += shards.map { (shard: $0, pool: pool) }

@@ -6,6 +6,9 @@ import Wire
 /// Replies on the context's executor. A lookup can return an outdated entry, but `update` cannot.
 ///
 /// The log is not compacted by NATS, because a backup must still find the entries that its cut had.
+///
+/// Each relocation is repeated in the log `made`, so that either log can be rebuilt from the other. The shards' logs
+/// cannot serve for that, because an abandoned copy looks like a committed one.
 struct RelocationRegistry {
   struct Entry: Sendable {
     /// The sequence number of the entry's message, or 0 if there is none.
@@ -16,6 +19,19 @@ struct RelocationRegistry {
     var pools: [PoolID] = []
     /// Written before the previous log is deleted. Until then, only that log's marker may name the new one.
     var relocation: Relocation?
+    /// Whether only one of the two logs has `relocation`, until the next `update`.
+    var needsRepair = false
+    /// The sequence number of the spare entry in `made` and the number of its log, or zeros.
+    fileprivate var spare: (revision: UInt64, number: UInt64) = (0, 0)
+
+    fileprivate var number: UInt64 { relocation?.log.number ?? 0 }
+
+    fileprivate mutating func merge(spare other: Entry) {
+      (spare, needsRepair) = ((other.revision, other.number), other.number != number)
+      guard other.number > number else { return }
+      (relocation, epoch) = (other.relocation, max(epoch, other.epoch))
+      for pool in other.pools { add(pool) }
+    }
 
     mutating func add(_ pool: PoolID?) {
       if let pool, !pools.contains(pool) { pools.append(pool) }
@@ -23,24 +39,40 @@ struct RelocationRegistry {
   }
 
   private static let log = ReplicatedLogName.relocations
+  private static let spareLog = CreatedLogRegistry.log
   private static let settings = ReplicatedLogSettings(subjects: ["moved.>"])
   let context: LogContext
 
   private var executor: any Executor { context.executor }
   private static func subject(_ shard: ShardID) -> String { "moved.\(shard)" }
   private static func subject(_ pool: PoolID) -> String { "moved.pool.\(pool.number)" }
+  private static func spareSubject(_ shard: ShardID) -> String { "made.moved.\(shard)" }
 
   func entry(of shard: ShardID, reply: @escaping LogCallback<Entry>) {
+    let reply = executor.confine(reply)
+    let both = JoinAll<Result<Entry, ReplicatedLogError>>(2) { results in
+      guard case .success(var entry) = results[0] else { return reply(results[0]) }
+      guard case .success(let spare) = results[1] else { return reply(results[1]) }
+      entry.merge(spare: spare)
+      reply(.success(entry))
+    }
+    read(shard, at: Self.subject(shard), of: Self.log) { both.finish(0, $0) }
+    read(shard, at: Self.spareSubject(shard), of: Self.spareLog) { both.finish(1, $0) }
+  }
+
+  private func read(
+    _ shard: ShardID, at subject: String, of log: ReplicatedLogName,
+    reply: @escaping LogCallback<Entry>
+  ) {
     let received: LogCallback<LoggedMessage?> = { result in
       guard case .success(let message?) = result else {
         return reply(result.failure == .noLog ? .success(Entry()) : result.map { _ in Entry() })
       }
       let corrupt = ReplicatedLogError.refused(
-        "the entry of shard \(shard) in the log moved is corrupt")
+        "the entry of shard \(shard) in the log \(log.text) is corrupt")
       reply(Self.decode(message, of: shard).map { .success($0) } ?? .failure(corrupt))
     }
-    context.logs.last(
-      Self.log, subject: Self.subject(shard), on: executor, reply: executor.confine(received))
+    context.logs.last(log, subject: subject, on: executor, reply: executor.confine(received))
   }
 
   private static func decode(_ message: LoggedMessage, of shard: ShardID) -> Entry? {
@@ -79,13 +111,21 @@ struct RelocationRegistry {
               context.logs.purge(Self.log, subject: subject, below: revision, on: executor) { _ in }
             }
             entry.revision = revision
-            reply(.success(entry))
+            guard entry.number > found.spare.number else { return reply(.success(entry)) }
+            append(
+              text, to: Self.spareSubject(shard), of: Self.spareLog, after: found.spare.revision,
+              run: run
+            ) { reply($0.map { _ in entry }) }
           })
       })
   }
 
   func remove(_ shard: ShardID, reply: @escaping LogCallback<Void>) {
-    context.logs.purgeAll(Self.log, subject: Self.subject(shard), on: executor, reply: reply)
+    context.logs.purgeAll(
+      Self.spareLog, subject: Self.spareSubject(shard), on: executor,
+      reply: onLocalSuccess(else: reply) {
+        context.logs.purgeAll(Self.log, subject: Self.subject(shard), on: executor, reply: reply)
+      })
   }
 
   // MARK: Retired pools
@@ -110,19 +150,21 @@ struct RelocationRegistry {
   }
 
   private func append(
-    _ text: String, to subject: String, after revision: UInt64, run: UInt64,
+    _ text: String, to subject: String, of log: ReplicatedLogName = .relocations,
+    after revision: UInt64, run: UInt64,
     mayCreate: Bool = true, reply: @escaping LogCallback<UInt64>
   ) {
     let appended: LogCallback<UInt64> = { result in
       guard result.failure == .noLog, mayCreate else { return reply(result) }
       context.logs.create(
-        Self.log, Self.settings, on: executor,
+        log, log == Self.log ? Self.settings : CreatedLogRegistry.settings, on: executor,
         reply: executor.confine(else: reply) {
-          append(text, to: subject, after: revision, run: run, mayCreate: false, reply: reply)
+          append(
+            text, to: subject, of: log, after: revision, run: run, mayCreate: false, reply: reply)
         })
     }
     context.logs.append(
-      text.isEmpty ? [] : [ByteBuffer(string: text)], to: subject, of: Self.log,
+      text.isEmpty ? [] : [ByteBuffer(string: text)], to: subject, of: log,
       if: .lastOfSubject(revision), messageID: "\(subject).\(revision).\(String(run, radix: 16))",
       isRemoval: false, on: executor, reply: executor.confine(appended))
   }

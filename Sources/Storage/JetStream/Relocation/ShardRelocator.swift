@@ -126,7 +126,7 @@ final class ShardRelocator {
       }, then: { [self] (pool: PoolID) in reserve(in: pool, after: pools) })
   }
 
-  /// Records the copy's pool before anything is written there. The entry's revision becomes the number of the copy.
+  /// Records the copy's pool before anything is written there. The entry's revision makes the copy's number unique.
   private func reserve(in pool: PoolID?, after pools: [PoolID]) {
     updateEntry(
       { entry in
@@ -134,10 +134,9 @@ final class ShardRelocator {
         entry.add(pool)
       },
       then: { [self] entry in
-        guard entry.revision > shard.locator.log.number else {
-          return job.fail(.failed(action: "name the copy", reason: "the log moved was replaced"))
-        }
-        let log = ShardLogID(shard.id, number: entry.revision, epoch: job.epoch)
+        // Revisions start again if the registry is rebuilt, but the number must still rise.
+        let number = shard.locator.log.number + entry.revision
+        let log = ShardLogID(shard.id, number: number, epoch: job.epoch)
         var next = Relocation(log: log, pool: pool)
         (next.start, next.erasure) = (current?.start ?? .zero, current?.erasure ?? 0)
         next.formerPools = pools
@@ -187,6 +186,7 @@ final class ShardRelocator {
     let apply: (inout RelocationRegistry.Entry) -> ReplicatedLogError? = { entry in
       guard entry.epoch <= epoch, entry.relocation?.log.number ?? 0 <= current?.log.number ?? 0
       else { return .refused("another node has taken the shard over") }
+      if entry.relocation == nil { for former in current?.formerPools ?? [] { entry.add(former) } }
       change(&entry)
       (entry.epoch, entry.relocation) = (epoch, current)
       entry.add(pool)
