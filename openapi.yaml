@@ -453,7 +453,9 @@ paths:
       security: [{ token: [streams:manage] }, { token: [streams:erase] }]
       tags: [streams]
       summary: List erasures
-      description: Returns all unfinished erasures of the stream and the last 32 completed ones, newest first.
+      description: |
+        Returns all unfinished erasures of the stream and the last 32 completed ones, newest first. For
+        `erasure-list-age`, this includes the deleted and expired streams that had this name.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
@@ -489,7 +491,8 @@ paths:
       summary: Get an erasure
       description: |
         A stream removes erased records in order. Any ID before the last 32 completed erasures is therefore reported as
-        `done`, without its times and key count, unless it began a cascade that still has unfinished parts.
+        `done`, without its times and key count, unless it began a cascade that still has unfinished parts. The status
+        stays available for `erasure-list-age` if the stream is deleted or expires.
       responses:
         "200":
           description: The erasure.
@@ -5812,20 +5815,24 @@ components:
         id: { $ref: "#/components/schemas/UInt64" }
         state:
           description: >-
-            The records are unreadable in both states. `done` means that their bytes are removed too, unless
-            `warning` says otherwise.
-          anyOf: [{ enum: [removing, done] }, { type: string }]
+            The records are unreadable in every state. `done` means that their bytes are removed too, unless
+            `warning` says otherwise. `incomplete` is final, and means that the stream was deleted before the cascade had
+            reached every resource, so the key can still be readable downstream.
+          anyOf: [{ enum: [removing, done, incomplete] }, { type: string }]
+        stream_deleted: { description: Present if the stream has been deleted or has expired., type: boolean }
         key_count: { type: integer, minimum: 1 }
         requested_at: { $ref: "#/components/schemas/Time" }
         completed_at:
-          description: When the bytes were removed from this stream. The other parts of a cascade can have finished later.
+          description: When the bytes were removed from this stream. The other parts of a cascade can have finished later. Null if the stream was deleted first.
           anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
         waiting_for:
           description: Why the removal is not done yet. For a cascade, this includes up to 20 of its unfinished parts.
           type: array
           items: { type: string }
         warning:
-          description: Present while some node of a cluster runs an earlier version, so that bytes can remain in the files of NATS.
+          description: |
+            Present if bytes can remain after `done`, because some node of a cluster runs an earlier version, or because
+            a stream was deleted before its records were removed.
           type: string
         readers_behind:
           description: |

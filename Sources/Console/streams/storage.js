@@ -13,7 +13,7 @@ import { view } from "../ui/view.js";
  * @typedef {{available: boolean, enabled: boolean, summary: string, uploaded_records: string, waiting_records: string,
  *   bytes: string, stored_bytes: string, shards: Record<string, string>[]}} TierStatus
  * @typedef {{id: string, state: string, key_count: number, requested_at: string, completed_at: string | null,
- *   waiting_for: string[]}} Erasure
+ *   waiting_for: string[], warning?: string}} Erasure
  */
 
 /** @param {string} name @param {AbortSignal} signal */
@@ -68,11 +68,19 @@ function tierStatus(status) {
   ];
 }
 
+/** @param {string} state */
+function erasureBadge(state) {
+  if (state === "done") return badge("Done", "good");
+  return badge(state === "incomplete" ? "Incomplete" : "Removing", "warn");
+}
+
 /** @param {{items: Erasure[], next_page_token: string}} page */
 function erasures({ items, next_page_token: next }) {
   if (items.length === 0) return h("p", { class: "muted" }, "No key has been erased from this stream.");
   const reasons = [...new Set(items.flatMap(erasure => erasure.waiting_for))];
+  const warnings = [...new Set(items.flatMap(erasure => erasure.warning ?? []))];
   return [
+    warnings.length > 0 && h("p", null, warnings.join(" ")),
     reasons.length > 0 && h("p", null, "Erased records are unreadable, but some are still stored. ", reasons.join(" ")),
     table({
       label: "Erasures",
@@ -80,7 +88,7 @@ function erasures({ items, next_page_token: next }) {
       key: ({ id }) => id,
       columns: [
         { title: "ID", cell: ({ id }) => id },
-        { title: "State", cell: ({ state }) => (state === "done" ? badge("Done", "good") : badge("Removing", "warn")) },
+        { title: "State", cell: ({ state }) => erasureBadge(state) },
         { title: "Keys", numeric: true, secondary: true, cell: erasure => count(erasure.key_count) },
         { title: "Requested", cell: erasure => ago(erasure.requested_at) },
         { title: "Completed", secondary: true, cell: ({ completed_at: time }) => (time ? ago(time) : "–") },

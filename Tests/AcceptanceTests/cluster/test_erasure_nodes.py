@@ -102,7 +102,10 @@ def test_the_erasure_of_a_stream_that_another_node_deleted_reaches_the_bucket(bu
             stream.append("ada", "bob", shard=shard)
         until(lambda: all(shard["local_from"] == "2" for shard in stream.call("GET", "/tier")["shards"]), "eviction")
         restart(cluster, cluster["n1"])
-        stream.erase("ada")
+        erasure = stream.erase("ada")
         until(lambda: stream.server.request("DELETE", stream.path).status in (204, 404), "the stream is deleted")
-        until(lambda: not stream.traces(bucket.decompressed("/shards/").items()), "the records are removed")
+        for node in cluster.nodes[::-1]:
+            stream.server = NodeClient(node)
+            stream.wait_done(erasure)
+            assert not stream.traces(bucket.decompressed("/shards/").items())
         assert len(bucket.names("/shards/")) == 2 and len(bucket.names("/claim")) == 1

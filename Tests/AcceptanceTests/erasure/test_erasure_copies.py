@@ -81,13 +81,17 @@ def test_an_erasure_outlives_its_stream_and_a_crash(fresh: Fresh, bucket: Bucket
     server = cold_keys(fresh, bucket)
     take_backup(server, tmp_path / "backup.tar")
     bucket.proxy.intercept = lambda call, forward: s3_error(403, "AccessDenied")
-    erase(server, "s", "forgotten")
+    erasure = erase(server, "s", "forgotten")
     assert server.request("DELETE", "/v1/streams/s").status == 204
     server.kill()
     server.start().create("s", TIERED)
     append(server, "s", [{"k": "new"}], key="k")
     until(lambda: "its erased records" in problems(server))
+    status = server.get(erasure).json
+    assert status["state"] == "removing" and "from the bucket" in status["waiting_for"][0]
     bucket.proxy.heal()
+    wait_done(server, erasure)
+    assert b"forgotten" not in stored(bucket)
     until(lambda: "its erased records" not in problems(server))
     assert b"forgotten" not in stored(bucket) and values(server, "s") == [{"k": "new"}]
     server.kill()

@@ -137,7 +137,7 @@ struct StreamsErase: ClientCommand {
 struct StreamsErasures: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "erasures", abstract: "List a stream's unfinished and recent erasures.",
-    discussion: ExitCodes.help)
+    discussion: "Also works after the stream was deleted or has expired.\n\n\(ExitCodes.help)")
 
   @Argument(help: "Stream name.") var name: String
   @Flag(help: "First wait until the bytes of all current erasures are removed.") var wait = false
@@ -148,7 +148,7 @@ struct StreamsErasures: ClientCommand {
     if wait {
       let client = try response.client()
       // A cascade can finish after a later erasure.
-      for erasure in try client.list(path) where erasure["state"] != "done" {
+      for erasure in try client.list(path) where erasure["state"] == "removing" {
         _ = try client.waitForRemoval(erasure, in: name)
       }
     }
@@ -157,7 +157,7 @@ struct StreamsErasures: ClientCommand {
       [
         Column("ID", "id"), Column("STATE", "state"), Column(">KEYS", "key_count"),
         Column("REQUESTED", "requested_at"), Column("COMPLETED", "completed_at"),
-        Column("WAITING FOR", cell: waitingFor),
+        Column("WAITING FOR", cell: waitingFor), Column("WARNING", "warning"),
       ], none: "No key has been erased from this stream.")
   }
 }
@@ -175,6 +175,9 @@ extension Client {
     let path = ClientRequest.path(collection, stream, "erasures", erasure["id"]?.displayText ?? "")
     var (erasure, reported, pause) = (erasure, [String](), Duration.milliseconds(200))
     while erasure["state"] != "done" {
+      guard erasure["state"] != "incomplete" else {
+        throw CommandError("the erasure cannot finish", hint: waitingFor(erasure))
+      }
       let reasons = (erasure["waiting_for"]?.asArray ?? []).map(\.displayText)
       for reason in reasons where !reported.contains(reason) {
         Messages.notice("the records are unreadable, but still stored. \(reason)")

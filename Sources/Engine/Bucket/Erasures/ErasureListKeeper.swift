@@ -80,6 +80,10 @@ package final class ErasureListKeeper: Sendable {
     func hasExpired(_ key: String) -> Bool {
       ListedErasure.time(ofKey: key).map { $0 + age < now } ?? false
     }
+    for key in try await engine.erasureList.records(in: ErasureHistory.bucket).map(\.key)
+    where hasExpired(key) {
+      try await engine.erasureList.remove(key, from: ErasureHistory.bucket, on: engine.lanes[0])
+    }
     let records = try await engine.erasureList.records()
     try await archive?.complete(with: records.filter { !hasExpired($0.key) })
     let expired = records.map(\.key).filter(hasExpired)

@@ -105,9 +105,11 @@ package final class ErasureList: Sendable {
     }
   }
 
-  package func remove(_ key: String, on executor: any Executor) async throws {
+  package func remove(
+    _ key: String, from bucket: String = ErasureList.bucket, on executor: any Executor
+  ) async throws {
     let result: Result<Void, MetaError> = await withCheckedContinuation { continuation in
-      meta.delete(Self.bucket, key, if: .always, on: executor) {
+      meta.delete(bucket, key, if: .always, on: executor) {
         continuation.resume(returning: $0)
       }
     }

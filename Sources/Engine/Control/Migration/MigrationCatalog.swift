@@ -5,6 +5,7 @@ extension Migration {
   package static let buckets =
     CatalogContents.buckets + [
       TierEntry.bucket, ExpiryLosses.bucket, ErasureList.bucket, ErasureList.idBucket,
+      ErasureHistory.bucket,
     ]
 
   enum Claim {

@@ -12,6 +12,16 @@ package struct ErasureSummary: Sendable, Equatable {
   package var missedBy: [String] = []
 }
 
+extension ErasureSummary {
+  package init(
+    _ id: UInt64, keyCount: Int, requestedAt: Timestamp, completedAt: Timestamp?, missedBy: [String]
+  ) {
+    self.init(
+      id: id, requestedAt: requestedAt, keyCount: keyCount, completedAt: completedAt,
+      missedBy: missedBy)
+  }
+}
+
 /// The erasure that began a cascade. Each of its parts in other resources refers to it while it is pending.
 package struct ErasureOrigin: Sendable, Hashable {
   /// The incarnation of the stream.

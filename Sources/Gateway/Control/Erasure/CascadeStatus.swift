@@ -19,20 +19,21 @@ struct CascadeStatus {
 
   var unfinishedIDs: [UInt64] { Array(reasons.keys) }
 
-  /// The catalog must be at least as new as `stream`, or the parts of a cascade that has just closed can be missing.
-  init(of stream: Stream, _ request: Request) {
-    for id in stream.erasures?.openCascades.ids ?? [] {
-      reasons[id] = [
-        "The cascade has not reached every resource. If its request has failed, repeat it with the "
-          + "same keys."
-      ]
+  /// The catalog must be at least as new as `history`, or the parts of a cascade that has just closed can be missing.
+  init(of history: ErasureHistory, _ request: Request) {
+    let nextStep =
+      history.stream != nil
+      ? "If its request has failed, repeat it with the same keys."
+      : "Its stream was deleted, so erase the keys in each stream and view that had received them."
+    for id in history.openCascades {
+      reasons[id] = ["The cascade has not reached every resource. \(nextStep)"]
     }
     var listed: [UInt64: Set<String>] = [:]
     for part in Self.parts(visibleTo: request.access.scopes, request.loop.gateway) {
       let text =
         part.isVisible
         ? "In \(part.subject): \(part.reason)" : "A resource that the token cannot see is not done."
-      for origin in part.origins where origin.stream == stream.incarnation {
+      for origin in part.origins where origin.stream == history.incarnation {
         if listed[origin.id, default: []].insert(text).inserted {
           reasons[origin.id, default: []].append(text)
         }
@@ -72,7 +73,13 @@ struct CascadeStatus {
           ?? "Its journal is cleaned with the next batch of erasures (--erase-interval).",
         isVisible: owner.isVisible(to: scopes))
     }
-    return streams + states + journals
+    let deleted = engine.erasuresAwaitingBucket.map { name, origins in
+      Part(
+        origins: origins, subject: "the deleted stream \(name)",
+        reason: "The records are being removed from the bucket. Failures are listed as problems.",
+        isVisible: scopes.maySee(stream: name))
+    }
+    return streams + deleted + states + journals
   }
 
   // MARK: Monitoring

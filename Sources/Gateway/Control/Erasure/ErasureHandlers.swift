@@ -39,12 +39,14 @@ enum ErasureHandlers {
     } else if let plan {
       let id = try await CascadeRun.erase(keys, by: plan, request)
       let current = engine.catalog.stream(named: stream.name, incarnation: stream.incarnation)
-      response["erasure"] = .object(try await find(id, in: current ?? stream, request))
+      response["erasure"] = .object(
+        try await ErasureReports(of: current ?? stream, request).find(id))
     } else {
       let receipt = try await request.change(.stream) {
         engine.erase(keys: keys, in: stream, on: request.executor, reply: $0)
       }
-      response["erasure"] = .object(try await find(receipt.id, in: receipt.stream, request))
+      response["erasure"] = .object(
+        try await ErasureReports(of: receipt.stream, request).find(receipt.id))
     }
     if let plan { response["plan"] = .array(plan.documents) }
     let coverage = plan?.coverage
@@ -102,79 +104,16 @@ enum ErasureHandlers {
     guard let before = page.after.map({ UInt64(decimal: $0) }) ?? UInt64.max else {
       throw Page.invalidToken
     }
-    let stream = try request.stream()
-    try await request.catchUpWithCatalog()
-    let status = request.engine.erasureStatus(of: stream)
-    let cascades = CascadeStatus(of: stream, request)
-    let known = status.map { $0.recent + $0.pending } ?? []
-    let all = Set(known.map(\.id) + cascades.unfinishedIDs).filter { $0 < before }
-    let (shown, next) = page.cut(all.sorted(by: >)) { String($0) }
-    request.respond(page, shown, next: next) { document($0, status, cascades, request) }
+    let reports = try await ErasureReports.load(request)
+    let (shown, next) = page.cut(reports.ids.filter { $0 < before }.sorted(by: >)) { String($0) }
+    request.respond(page, shown, next: next) { reports.document($0) ?? [:] }
   }
 
   /// `GET /v1/streams/{stream}/erasures/{erasure}`.
   nonisolated(nonsending) static func get(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let id = UInt64(decimal: String(request.rawSecondParameter))
-    let stream = try request.stream()
-    try await request.catchUpWithCatalog()
-    request.respond(try await find(id, in: stream, request))
-  }
-
-  nonisolated(nonsending) private static func find(
-    _ id: UInt64?, in stream: Stream, _ request: Request
-  ) async throws(Problem) -> JSONObject {
-    if let id, let status = request.engine.erasureStatus(of: stream) {
-      // A stream removes its records in order, so that is done for an erasure that has left the history.
-      let hasOlder = status.completedKeys > status.recent.reduce(0) { $0 + $1.keyCount }
-      if (status.recent + status.pending).contains(where: { $0.id == id })
-        || hasOlder && id < status.recent.first?.id ?? 0
-      {
-        var result = document(id, status, CascadeStatus(of: stream, request), request)
-        let behind: [any JournaledReader] = await request.wait {
-          request.engine.findReadersBehind(erasure: id, of: stream, on: request.executor, reply: $0)
-        }
-        result["readers_behind"] = readers(
-          behind.prefix(100).map { "\($0.resourceKind.rawValue) \($0.name)" }, request)
-        return result
-      }
-    }
-    throw Problem(
-      .erasureNotFound,
-      "The stream \"\(stream.name)\" has no erasure with this ID. List its erasures with "
-        + "GET /v1/streams/\(stream.name)/erasures.")
-  }
-
-  private static func document(
-    _ id: UInt64, _ status: ErasureStatus?, _ cascades: CascadeStatus, _ request: Request
-  ) -> JSONObject {
-    let parts = cascades.waitingFor(id)
-    guard let status, let erasure = (status.recent + status.pending).first(where: { $0.id == id })
-    else {
-      return [
-        "id": "\(id)", "state": .string(parts.isEmpty ? "done" : "removing"),
-        "waiting_for": .array(parts.map(JSONValue.string)),
-      ]
-    }
-    var result = document(erasure, waitingFor: status.waitingFor, parts: parts)
-    result["warning"] = request.engine.erasureWarning.map(JSONValue.string)
-    result["missed_by"] = readers(erasure.missedBy, request)
-    return result
-  }
-
-  /// Returns nil if there are none. A reader that the client may not see has no name.
-  /// - Parameter labels: For example `subscription mirror`.
-  private static func readers(_ labels: [String], _ request: Request) -> JSONValue? {
-    guard !labels.isEmpty else { return nil }
-    let (catalog, scopes) = (request.engine.catalog, request.access.scopes)
-    return .array(
-      labels.map { label in
-        let type = String(label.prefix { $0 != " " })
-        let name = String(label.dropFirst(type.count + 1))
-        let reader = ResourceKind(rawValue: type).flatMap { catalog.user($0, named: name) }
-        guard reader?.isVisible(to: scopes) == true else { return ["type": .string(type)] }
-        return ["type": .string(type), "name": .string(name)]
-      })
+    request.respond(try await ErasureReports.load(request).find(id))
   }
 
   /// - Parameter parts: A sentence for each unfinished part of the erasure's cascade.

@@ -1,0 +1,114 @@
+// Reports the status of the erasures in a stream, and in the deleted streams that had its name.
+import Engine
+import Wire
+
+struct ErasureReports {
+  private static let deletionWarning =
+    "A stream was deleted before its erased records were removed. Its own files are deleted, but "
+    + "the bytes can remain in the write-ahead log or the NATS pool that it shared with other "
+    + "streams."
+
+  private let request: Request
+  /// Newest first, and never empty.
+  private let incarnations: [(history: ErasureHistory, cascades: CascadeStatus)]
+  /// The cascades that had an unfinished part in a stream when it was deleted.
+  private var withDeletedPart: Set<ErasureOrigin> = []
+
+  init(of stream: Stream, _ request: Request) { self.init([ErasureHistory(of: stream)], request) }
+
+  private init(_ histories: [ErasureHistory], _ request: Request) {
+    self.request = request
+    incarnations = histories.map { ($0, CascadeStatus(of: $0, request)) }
+  }
+
+  /// - Throws: `stream_not_found` if the stream of the path neither exists nor has left erasures.
+  nonisolated(nonsending) static func load(_ request: Request) async throws(Problem)
+    -> ErasureReports
+  {
+    let (name, engine) = (try request.name(), request.engine)
+    // This includes a stream that has expired, but is not deleted yet.
+    let live = engine.stream(named: name)
+    try await request.catchUpWithCatalog()
+    let deleted: [ErasureHistory]
+    do {
+      deleted = try await engine.deletedErasureHistories(for: name)
+    } catch {
+      throw Problem(.catalogFailed, "The erasures of deleted streams cannot be read: \(error)")
+    }
+    var histories = deleted.filter { $0.name == name }
+    if let live, live.erasures != nil || !engine.hasExpired(live) {
+      histories.insert(ErasureHistory(of: live), at: 0)
+    }
+    guard !histories.isEmpty else { throw Problem(missing: .stream, name) }
+    var reports = ErasureReports(histories, request)
+    reports.withDeletedPart = Set(deleted.flatMap(\.origins))
+    return reports
+  }
+
+  /// The unfinished and the recent erasures.
+  var ids: Set<UInt64> {
+    Set(incarnations.flatMap { $0.history.erasures.map(\.id) + $0.cascades.unfinishedIDs })
+  }
+
+  /// Like `document`, but with `readers_behind`.
+  nonisolated(nonsending) func find(_ id: UInt64?) async throws(Problem) -> JSONObject {
+    let (newest, request) = (incarnations[0].history, request)
+    guard let id, var result = document(id) else {
+      throw Problem(
+        .erasureNotFound,
+        "The stream \"\(newest.name)\" has no erasure with this ID. List its erasures with "
+          + "GET /v1/streams/\(newest.name)/erasures.")
+    }
+    guard let stream = newest.stream else { return result }
+    let behind: [any JournaledReader] = await request.wait {
+      request.engine.findReadersBehind(erasure: id, of: stream, on: request.executor, reply: $0)
+    }
+    result["readers_behind"] = readers(
+      behind.prefix(100).map { "\($0.resourceKind.rawValue) \($0.name)" })
+    return result
+  }
+
+  /// Returns nil if there is no such erasure.
+  func document(_ id: UInt64) -> JSONObject? {
+    let listed = incarnations.first { history, cascades in
+      history.erasures.contains { $0.id == id } || !cascades.waitingFor(id).isEmpty
+    }
+    // A stream removes its records in order, so that is done for an erasure that has left the history.
+    let later = incarnations.last { history, _ in
+      history.hasOlder && id < history.erasures.first?.id ?? 0
+    }
+    guard let (history, cascades) = listed ?? later else { return nil }
+    let parts = cascades.waitingFor(id)
+    let stateOfParts = JSONValue.string(parts.isEmpty ? "done" : "removing")
+    var result: JSONObject = ["id": "\(id)", "state": stateOfParts, "waiting_for": .texts(parts)]
+    var wasCutShort = withDeletedPart.contains(ErasureOrigin(stream: history.incarnation, id: id))
+    if let erasure = history.erasures.first(where: { $0.id == id }) {
+      let status = history.stream.flatMap { request.engine.erasureStatus(of: $0) }
+      result = ErasureHandlers.document(erasure, waitingFor: status?.waitingFor, parts: parts)
+      result["warning"] = request.engine.erasureWarning.map(JSONValue.string)
+      result["missed_by"] = readers(erasure.missedBy)
+      if history.stream == nil, erasure.completedAt == nil { wasCutShort = true }
+    }
+    if wasCutShort { result["warning"] = .string(Self.deletionWarning) }
+    if history.stream == nil {
+      result["stream_deleted"] = true
+      result["state"] = history.openCascades.contains(id) ? "incomplete" : stateOfParts
+    }
+    return result
+  }
+
+  /// Returns nil if there are none. A reader that the client may not see has no name.
+  /// - Parameter labels: For example `subscription mirror`.
+  private func readers(_ labels: [String]) -> JSONValue? {
+    guard !labels.isEmpty else { return nil }
+    let (catalog, scopes) = (request.engine.catalog, request.access.scopes)
+    return .array(
+      labels.map { label in
+        let type = String(label.prefix { $0 != " " })
+        let name = String(label.dropFirst(type.count + 1))
+        let reader = ResourceKind(rawValue: type).flatMap { catalog.user($0, named: name) }
+        guard reader?.isVisible(to: scopes) == true else { return ["type": .string(type)] }
+        return ["type": .string(type), "name": .string(name)]
+      })
+  }
+}

@@ -1,0 +1,80 @@
+"""The status of an erasure outlives its stream."""
+
+import datetime
+
+import pytest
+
+from support.cli import Cli
+from support.consumers import subscribe
+from support.erased_stream import AT_ONCE, ErasedStream
+from support.monitoring import conforming
+from support.polling import until
+
+
+def delete(stream):
+    assert stream.server.request("DELETE", f"{stream.path}?force=true").status == 204
+
+
+def expire(stream):
+    soon = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=2)
+    stream.call("PATCH", "", {"expires_at": soon.strftime("%Y-%m-%dT%H:%M:%SZ")})
+    until(lambda: stream.server.get(stream.path).status == 404)
+
+
+def with_dead_letters(server):
+    people, dead = ErasedStream(server), ErasedStream(server, "dead")
+    for stream in (people, dead):
+        stream.append("ada", "bob")
+    subscribe(server, "worker", "people", dead_letter={"stream": "dead"})
+    return people, dead
+
+
+def restart(server, *flags):
+    server.kill()
+    server.arguments += flags
+    server.start()
+
+
+def test_a_completed_erasure_stays_listed_for_the_age_of_the_erasure_list(fresh):
+    server = fresh(*AT_ONCE).start()
+    stream = ErasedStream(server)
+    stream.append("ada")
+    erasure = stream.erase("ada")
+    stream.wait_done(erasure)
+    expected = stream.status(erasure) | {"stream_deleted": True}
+    delete(stream)
+    assert conforming(stream.call("GET", "/erasures"), "/v1/streams/{stream}/erasures")["items"] == [expected]
+    assert server.get(f"{stream.path}/erasures/1").json["code"] == "erasure_not_found"
+    assert server.get("/v1/streams/other/erasures").json["code"] == "stream_not_found"
+    assert ErasedStream(server).status(erasure) == expected
+    restart(server, "--erasure-list-age", "1s")
+    until(lambda: stream.call("GET", "/erasures")["items"] == [])
+
+
+@pytest.mark.parametrize("remove", [delete, expire])
+def test_a_cascade_is_done_only_after_its_other_parts(fresh, tmp_path, remove):
+    server = fresh().start()
+    people, _ = with_dead_letters(server)
+    erasure = people.call("POST", ":erase", {"key": "ada", "cascade": True})["erasure"]["id"]
+    remove(people)
+    status = until(lambda: people.status(erasure), accept=lambda status: "stream_deleted" in status)
+    assert status["state"] == "removing" and "stream dead" in str(status["waiting_for"])
+    restart(server, *AT_ONCE)
+    output = Cli(tmp_path, server).run("streams", "erasures", "people", "--wait").output
+    assert erasure in output and "done" in output and "deleted before" in output
+
+
+def test_a_cascade_reports_a_deleted_part_and_that_it_can_no_longer_be_repeated(fresh):
+    server = fresh().start()
+    people, dead = with_dead_letters(server)
+    first = people.call("POST", ":erase", {"key": "ada", "cascade": True})["erasure"]["id"]
+    # The stream reaches its limit of pending keys.
+    for part in range(11):
+        dead.erase(*(f"{part}-{number}" for number in range(909)))
+    second = server.request("POST", f"{people.path}:erase", {"key": "bob", "cascade": True}).json["erasure"]
+    assert "warning" not in people.status(first)
+    delete(dead)
+    assert "deleted before" in people.status(first)["warning"]
+    delete(people)
+    status = people.status(second)
+    assert status["state"] == "incomplete" and "erase the keys in each" in status["waiting_for"][0]
