@@ -59,6 +59,8 @@ final class QueryRun {
   var retractionFailed: (QueryFailure) -> Void = { _ in }
   /// Whether the next erasure waits for an ordinary step.
   private(set) var isErasurePostponed = false
+  /// Set if a quota has ended the run. The rejected step has written nothing, so the journal is still in this state.
+  private(set) var journalAtQuota: ErasureProgress.Journal?
 
   /// The last committed progress of the current generation.
   private(set) var progress: QueryProgress?
@@ -173,6 +175,7 @@ final class QueryRun {
 
   private func fail(_ failure: QueryFailure) {
     guard phase != .ended else { return }
+    if failure.exceededQuota != nil { journalAtQuota = erasureJournal }
     stop()
     failed(failure)
   }
@@ -505,7 +508,9 @@ final class QueryRun {
     try checkIsOpen(output, role: "output", for: frames)
     if let deadLetters { try checkIsOpen(deadLetters, role: "dead-letter", for: frames) }
     // A quota stops the appends to a table instead, because retention cannot free space until the table has them.
-    let charged = query.kind == .table ? [] : [output, deadLetters].compactMap { $0 }
+    // Nor does a quota stop the steps that an erasure waits for.
+    let charged =
+      query.kind == .table || isErasurePostponed ? [] : [output, deadLetters].compactMap { $0 }
     let holds = try reserveStorage(for: frames, in: charged, growingTo: result.size)
 
     var progress = before
@@ -683,7 +688,8 @@ final class QueryRun {
           id: erasure.id,
           retraction: .init(
             journalOffset: log?.journal.latest?.upperBound ?? journalEnd,
-            changes: first..<first + result.removals.count))
+            changes: first..<first + result.removals.count,
+            isLossy: result.neededLaterRecords && erasureStep?.hasGap == true))
         isErasurePostponed = false
         commitErasing(result.step, progress)
       }

@@ -44,7 +44,7 @@ package final class QueryRunner {
   private var retractionFailure: QueryFailure?
   /// See `QueryRun.compactsPast`.
   private var compactsPast: Offset?
-  /// What the last failed run had committed, so that an erasure can finish while a quota keeps the query stopped.
+  /// What the last run had committed when a quota ended it, so that an erasure can finish. Nil while there is a run.
   private var endedJournal: ErasureProgress.Journal?
   private var wakeErasureDriver: (() -> Void)?
 
@@ -70,7 +70,7 @@ package final class QueryRunner {
       return ended(.unreadableSettings)
     }
     let run = QueryRun(query, settings, services: services, readRows: readRows)
-    self.run = run
+    (self.run, endedJournal) = (run, nil)
     run.skip = skip
     if withSmallSteps || setback?.exceededQuota != nil {
       run.stepBytes = min(run.stepBytes, services.tuning.smallStepBytes)
@@ -172,12 +172,14 @@ package final class QueryRunner {
 
   private func ended(_ reason: QueryFailure) {
     let committed = run?.committed
-    endedJournal = reason.isSuperseded ? nil : run?.erasureJournal ?? endedJournal
+    endedJournal = run?.journalAtQuota
     let couldBeSmaller = run.map { $0.stepBytes > services.tuning.smallStepBytes } ?? false
     if let run { skip = run.skip }
     endRun()
     // A large step may never fit, although the quota has room for some of its records.
     if reason.exceededQuota != nil, couldBeSmaller { return start(withSmallSteps: true) }
+    if isErasureStepDue { return start(withSmallSteps: true) }
+    erasuresChanged()
     if failure == nil { report(reason) }
     // A table cannot be resumed, so it keeps trying until a limit has been raised.
     if reason.isTemporary || query.kind == .table {
@@ -224,9 +226,9 @@ package final class QueryRunner {
   private func scheduleRetry(after delay: Duration, checks: Int = 0) {
     let retry = executor.confine { [weak self] (_: Void) in
       guard let self, retryTimer != nil else { return }
-      // An erasure advances only while a run exists.
-      let checksMax = query.spec.erasures.pending.isEmpty ? Self.shortageChecksMax : 2
-      guard checks < checksMax, isShortOfSpace else { return start() }
+      guard checks < Self.shortageChecksMax, isShortOfSpace, !isErasureStepDue else {
+        return start()
+      }
       scheduleRetry(after: Self.shortageInterval, checks: checks + 1)
     }
     retryTimer = executor.schedule(after: delay) { retry(()) }
@@ -247,6 +249,16 @@ package final class QueryRunner {
         + (isStepping ? "" : " Resume the \(query.kind.rawValue).")
     }
     return ErasureProgress(journal: journal ?? endedJournal, obstacle: obstacle)
+  }
+
+  /// Whether a query at its quota needs a run for an erasure. A new run takes those steps before any ordinary one.
+  private var isErasureStepDue: Bool {
+    guard let journal = endedJournal,
+      let erasures = services.owner.queries?.current(query)?.spec.erasures,
+      !erasures.pending.isEmpty
+    else { return false }
+    if let compactsPast, let start = journal.stateStart, start <= compactsPast { return true }
+    return retractionFailure == nil && ErasureStep.next(in: erasures, after: journal.applied) != nil
   }
 
   /// Restates the state until recovery no longer needs the journal up to `offset`.

@@ -9,9 +9,11 @@ package struct InputTrace: Sendable, Equatable {
   package var keepsKey: Bool
   /// Where the keys of a view's rows have the record key, if they do.
   package var rowKey: RowKeyLayout?
+  /// Whether `gap` concerns only the earlier rows in a view's stream, and not its state.
+  package var isGapInHistory = false
 
-  package init(gap: String? = nil, keepsKey: Bool = false) {
-    (self.gap, self.keepsKey) = (gap, keepsKey)
+  package init(gap: String? = nil, keepsKey: Bool = false, isGapInHistory: Bool = false) {
+    (self.gap, self.keepsKey, self.isGapInHistory) = (gap, keepsKey, isGapInHistory)
   }
 
   /// Creates the trace of a view that keeps the data of a record only in the rows which have its key.
@@ -54,6 +56,8 @@ package struct RetractionResult: Sendable {
   package var step = StepResult()
   /// The part of the output that removes the keys. The results of their later records follow it.
   package var removals = 0..<0
+  /// Whether the step has removed something that can have included later records of the keys.
+  package var neededLaterRecords = false
 
   package init() {}
 }

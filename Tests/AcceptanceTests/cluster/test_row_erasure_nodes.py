@@ -17,7 +17,14 @@ def test_an_erased_row_leaves_the_state_files_of_former_owners(cluster):
     former.kill()
     other = Node(next(node for node in cluster.nodes if node is not former))
     until(lambda: other.request("POST", "/v1/views/v:erase", {"key": "ann@example.com"}).status == 200, "erased")
+    paths = []
+    for resource, fields in [("views/v", {}), ("streams/s0", {"cascade": True})]:
+        response = other.request("POST", f"/v1/{resource}:erase", {"key": "ann@example.com", **fields})
+        paths.append(f"/v1/{resource}/erasures/{response.json['erasure']['id']}")
+    until(lambda: all(other.get(path).json["state"] == "done" for path in paths), "the erasures are done")
+    assert all(f"({former.name})" in other.get(path).json["warning"] for path in paths)
     former.start()
+    until(lambda: all("warning" not in other.get(path).json for path in paths), "the node is back")
 
     def state_files():
         return [name for name, data in file_contents(cluster.folder) if "sql-state" in name and b"ann@example" in data]

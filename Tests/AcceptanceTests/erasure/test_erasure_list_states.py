@@ -86,3 +86,33 @@ def test_a_cascade_is_repeated_and_later_records_of_its_key_are_kept(fresh, tmp_
     server, output = restored(fresh, server, tmp_path, is_at_once, before_apply=append_again)
     assert "--cascade" not in output and stored_rows(server, "latest") == expected
     wait_until_gone(server, b"secret-tag")
+
+
+@pytest.mark.parametrize("is_table", [False, True])
+def test_later_records_that_were_trimmed_before_the_retraction_are_reported(fresh, tmp_path, is_table):
+    server = fresh().start()
+    server.create("events", {"table": True} if is_table else {})
+    create(server, "views", "counts", "SELECT count(*) AS n FROM events GROUP BY _key")
+    create(server, "queries", "stateless", "SELECT k FROM events", into="out")
+    append(server, "events", [{"k": "ada"}, {"k": "bob"}], key="k")
+    assert len(rows(server, "counts")) == 2
+    take(server, tmp_path / "backup.tar")
+    assert server.request("POST", "/v1/streams/events:erase", {"key": "ada", "cascade": True}).status == 200
+
+    def append_and_trim(server):
+        append(server, "events", [{"k": "ada"}], key="k")
+        rows(server, "counts")
+        wait_for(server, "/v1/queries/stateless", lambda status: status["lag"] == "0")
+        assert server.request("POST", "/v1/streams/events:trim", {"before": "tail"}).status == 200
+
+    def losses():
+        problems = server.get("/v1/problems").json["items"]
+        return sorted(one["resource"]["name"] for one in problems if one["kind"] == "records_missed")
+
+    server, _ = restored(fresh, server, tmp_path, False, before_apply=append_and_trim)
+    server.kill()
+    server.start()
+    expected = ["counts", "events"] if is_table else ["counts"]
+    for name in until(losses, accept=lambda names: names == expected):
+        assert tool("problems", "--dismiss", name, "--url", server.url).returncode == 0
+    assert losses() == [] and rows(server, "counts") == {"bob": {"n": 1}}

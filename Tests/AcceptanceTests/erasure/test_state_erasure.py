@@ -305,6 +305,140 @@ def test_a_query_at_its_quota_finishes_an_erasure(fresh):
     assert [record["value"] for record in wait_for_records(server, "out", 50)] == [{"tag": "tag-2."}] * 50
 
 
+def test_a_view_whose_owner_is_at_its_quota_finishes_erasures(fresh, tmp_path):
+    server = fresh(*AT_ONCE).start()
+    server.create("events")
+    tokens = Tokens(server.port, tmp_path / "foreign")
+    owner = tokens.make("owner", ["queries:manage:*", "streams:read:*", "streams:append:v"])
+    admin = tokens.make("operator", ["admin"])
+    request = server.request
+    assert request("PUT", "/v1/views/v", {"sql": f"{TOTALS} GROUP BY _key"}, bearer(owner)).status == 201
+    server.request = lambda method, path, body=None, headers=None, **options: request(
+        method, path, body, {**(headers or {}), **bearer(admin)}, **options)
+    append(server, "events", [{"who": f"once-{n}.", "tag": f"tag-{n}."} for n in range(9)], key="who")
+    assert len(rows(server, "v")) == 9
+    assert server.request("PATCH", "/v1/tokens/owner", {"limits": {"stored_bytes": "1"}}).status == 200
+    server.stop()
+    server.start()
+    append(server, "events", [{"who": "bob", "tag": "b"}], key="who")
+    wait_for(server, "/v1/views/v", lambda status: status["state"] == "failed")
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        responses = list(pool.map(
+            lambda n: server.request("POST", "/v1/streams/events:erase", {"key": f"once-{n}.", "cascade": True}),
+            range(8)))
+    for response in responses:
+        assert response.status == 200, response
+        wait_done(server, "/v1/streams/events", response.json)
+    assert traces(server, {f"{word}-{n}." for word in ("once", "tag") for n in range(8)}) == {}
+    assert [item["key"] for item in server.get("/v1/views/v/rows").json["items"]] == ["once-8."]
+
+
+def test_a_quota_does_not_stop_a_partly_written_window_that_an_erasure_waits_for(fresh):
+    server = fresh(*AT_ONCE).start()
+    server.create("events")
+    # The result has 42 MB, of which the first step writes 32 MiB.
+    server.create("out", {"limits": {"stored_bytes": "38000000"}})
+    pad = " || ".join(["max(pad)"] * 16)
+    create(server, "queries", "q", f"SELECT _key AS who, count(*) AS n, {pad} AS pad FROM events "
+           "GROUP BY _key", into="out", key="who", window={"size": "1d"}, **DAY)
+    for n in range(130):
+        append(server, "events", [{"who": f"once-{n}.", "at": n, "pad": "x" * 20_000}], key="who")
+    assert server.request("POST", "/v1/streams/events:close").status == 200
+    status = wait_for(server, "/v1/queries/q", lambda status: status["state"] == "failed")
+    assert 0 < int(status["records_out"]) < 129
+    response = server.request("POST", "/v1/streams/events:erase", {"key": "once-1.", "cascade": True})
+    assert response.status == 200, response
+    wait_done(server, "/v1/streams/events", response.json)
+    assert len(server.read_all("out")) == 129 and traces(server, {"once-1."}) == {}
+
+
+def test_the_header_of_a_cascade_has_no_effect_when_a_client_sends_or_copies_it(server, name, tmp_path):
+    server.create(name)
+    append(server, name, [{"who": "ann"}] * 2, key="who")
+    marked = {"Record-Key": "ann", "Record-Header-Millrace-Erasure": "true"}
+    assert server.append(name, "null", marked, raw=True).status == 200
+    erase(server, f"/v1/streams/{name}", {"key": "bob", "cascade": True})
+    Cli(tmp_path, server).run("streams", "copy", name, f"{name}.copy")
+    for stream in (name, f"{name}.copy"):
+        assert "millrace-erasure" in str(server.read_all(stream)[2]["headers"])
+        create(server, "views", f"{stream}.v", f'SELECT count(*) AS n FROM "{stream}"')
+        assert list(rows(server, f"{stream}.v").values()) == [{"n": 3}]
+
+
+def next_step(result, name):
+    return next(copy["next_step"] for copy in result["copies"] if copy.get("name") == name)
+
+
+def rebuild(server, view, sql):
+    assert server.request("PATCH", f"/v1/views/{view}?rebuild=true", {"sql": sql}).status == 200
+    wait_for(server, f"/v1/views/{view}", lambda status: status["sql"] == sql and not status.get("replacement"))
+
+
+def test_a_view_that_was_rebuilt_over_another_input_is_named_until_its_row_is_erased(fresh):
+    server = fresh(*AT_ONCE).start()
+    for stream, who in [("events", "once-1."), ("others", "bob")]:
+        server.create(stream)
+        append(server, stream, [{"who": who}], key="who")
+    create(server, "views", "v", "SELECT count(*) AS n FROM events GROUP BY _key")
+    assert list(rows(server, "v")) == ["once-1."]
+    rebuild(server, "v", "SELECT count(*) AS n FROM others GROUP BY _key")
+    server.stop()
+    server.start()
+    result = erase(server, "/v1/streams/events", {"key": "once-1.", "cascade": True})
+    assert "/v1/views/v:erase" in next_step(result, "v")
+    wait_done(server, "/v1/streams/events", result)
+    path = f"/v1/streams/events/erasures/{result['erasure']['id']}"
+    assert "rebuilt (v)" in server.get(path).json["warning"]
+    wait_done(server, "/v1/views/v", erase(server, "/v1/views/v", {"key": "once-1."}))
+    assert "warning" not in server.get(path).json
+    assert traces(server, {"once-1."}) == {} and rows(server, "v") == {"bob": {"n": 1}}
+
+
+def test_distinct_keys_are_forgotten_and_their_totals_stay(fresh):
+    server = fresh(*AT_ONCE).start()
+    server.create("events")
+    single = "SELECT count(DISTINCT _key) AS n, count(DISTINCT friend) AS friends FROM events GROUP BY city"
+    shared = single.replace(" FROM", ", count(DISTINCT _key) FILTER (WHERE city > '') AS m FROM")
+    views = {"single": single, "shared": shared, "staged": f"SELECT sum(n) AS n FROM ({shared})"}
+    for view, sql in views.items():
+        create(server, "views", view, sql, **({"keep": "30d"} if view == "shared" else {}))
+    # The values of Oslo fit into the group's list, and those of Rome do not.
+    events = [{"who": f"once-{n}.", "city": city, "friend": "ann"}
+              for city, count in [("Oslo", 3), ("Rome", 200)] for n in range(count)]
+    append(server, "events", events, key="who")
+    before = {view: rows(server, view) for view in views}
+    result = erase(server, "/v1/streams/events", {"keys": ["once-1.", "ann"], "cascade": True})
+    wait_done(server, "/v1/streams/events", result)
+    assert traces(server, {"once-1."}) == {}
+    append(server, "events", [event for event in events if event["who"] != "once-1."], key="who")
+    assert {view: rows(server, view) for view in views} == before
+    append(server, "events", events, key="who")
+    assert rows(server, "shared")["Oslo"] == {"n": 4, "friends": 1, "m": 4}
+
+
+def test_the_step_for_untraced_results_keeps_those_of_other_keys(fresh):
+    server = fresh(*AT_ONCE).start()
+    server.create("events")
+    distinct = "SELECT count(DISTINCT tag) AS n FROM events GROUP BY city"
+    views = {"distinct": distinct, "staged": f"SELECT sum(n) AS n FROM ({distinct})"}
+    for view, sql in views.items():
+        create(server, "views", view, sql)
+    create(server, "queries", "q", "SELECT count(*) AS n FROM events", into="out", window={"size": "1d"})
+    append(server, "events", [{"who": f"once-{n}.", "tag": f"tag-{n}.", "city": "Oslo"} for n in range(3)], key="who")
+    assert [list(rows(server, view).values()) for view in views] == [[{"n": 3}]] * 2
+    body = {"key": "once-1.", "cascade": True}
+    result = erase(server, "/v1/streams/events", body)
+    assert "cannot be erased by itself" in next_step(result, "out")
+    for view, sql in views.items():
+        assert "?rebuild=true" in next_step(result, view)
+        rebuild(server, view, f"{sql} -- again")
+        assert list(rows(server, view).values()) == [{"n": 2}]
+    wait_done(server, "/v1/streams/events", erase(server, "/v1/streams/events", body))
+    assert traces(server, {"tag-1."}) == {}
+    assert server.request("POST", "/v1/streams/events:trim", {"before": "tail"}).status == 200
+    assert "No request removes" in next_step(erase(server, "/v1/streams/events", body, "?dry_run=true"), "distinct")
+
+
 def test_a_row_that_would_be_computed_again_names_the_input_to_erase(server, name):
     server.create(name, {"table": True})
     create(server, "views", f"{name}.v", f'SELECT count(*) AS n FROM "{name}" GROUP BY mail')

@@ -47,7 +47,7 @@ struct ViewsErase: ClientCommand {
     guard wait else { return }
     let done = try client.waitForRemoval(erasure, in: name, of: "views")
     if response.json { return response.write(result.merging(adding: ["erasure": done])) }
-    Terminal.output.write("\nThe bytes are removed.\n")
+    Terminal.output.write("\n\(done["warning"]?.asString ?? "The bytes are removed.")\n")
   }
 
   private func send(_ keys: [String], isDryRun: Bool, _ client: Client) throws(CommandError)

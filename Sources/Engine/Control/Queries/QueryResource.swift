@@ -164,11 +164,25 @@ extension ResourceChange {
         in: catalog.queries, incarnation: query.incarnation, ifRevision: ifRevision, reply: reply
       ) { _, document in rule(&document.spec) }
     }
+    let now = catalog.time.now
     edit(in: catalog.streams, ifRevision: ifRevision, reply: { reply($0.map { $0.view! }) }) {
       _, document throws(CatalogError) in
       guard var view = document.view, view.incarnation == query.incarnation else { throw .notFound }
+      let inputs = view.spec.inputs
       rule(&view.spec)
+      view.spec.rememberDropped(among: inputs, now: now)
       document.view = view
     }
+  }
+}
+
+extension QuerySpec {
+  private static let formerInputsMax = 100
+
+  fileprivate mutating func rememberDropped(among earlier: [Input], now: Timestamp) {
+    for input in earlier { formerInputs[input.stream.name] = now }
+    for input in inputs { formerInputs[input.stream.name] = nil }
+    let newestFirst = formerInputs.sorted { ($0.value, $0.key) > ($1.value, $1.key) }
+    for (name, _) in newestFirst.dropFirst(Self.formerInputsMax) { formerInputs[name] = nil }
   }
 }

@@ -38,6 +38,8 @@ package struct QuerySpec: Sendable, Equatable {
   /// The name of the token that created the query or view. Nil if authentication was off, or before version 0.3.
   package var createdBy: String?
   package var erasures = StateErasures()
+  /// When a view stopped reading each of these streams, by name. Its earlier rows can still have their data.
+  package var formerInputs: [String: Timestamp] = [:]
 
   package init(
     settings: JSONValue, inputs: [Input] = [], into: ConnectorSpec.Use? = nil,

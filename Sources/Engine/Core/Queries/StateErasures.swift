@@ -12,9 +12,11 @@ package struct StateErasures: Sendable, Equatable {
     package var journalOffset: Offset
     /// The changes in a view's stream that removed the keys.
     package var changes: Range<Offset>
+    /// Whether the step can have removed later records of the keys too, because the input no longer had them.
+    package var isLossy: Bool
 
-    package init(journalOffset: Offset, changes: Range<Offset>) {
-      (self.journalOffset, self.changes) = (journalOffset, changes)
+    package init(journalOffset: Offset, changes: Range<Offset>, isLossy: Bool = false) {
+      (self.journalOffset, self.changes, self.isLossy) = (journalOffset, changes, isLossy)
     }
   }
 
@@ -50,6 +52,8 @@ package struct StateErasures: Sendable, Equatable {
   package var sweptThrough: UInt64 = 0
   /// A sentence that says why the owner cannot continue.
   package var obstacle: String?
+  /// The time of the last lossy retraction, until an operator accepts the loss.
+  package var lostRecordsAt: Timestamp?
 
   package init() {}
 
@@ -58,10 +62,16 @@ package struct StateErasures: Sendable, Equatable {
     recent.count == Self.recentMax && id < recent[0].id
   }
 
+  /// Whether one of the erasures is a part of this cascade, or one that has left `recent` can have been.
+  package func mayInclude(_ origin: ErasureOrigin) -> Bool {
+    hasForgotten(origin.id) || (recent + pending).contains { $0.origins.contains(origin) }
+  }
+
   /// Returns the pending erasure that already does what this request asks for.
   package func repeated(by keys: [[UInt8]], input: UInt64?, ends: [Offset]) -> Entry? {
     pending.last {
-      $0.input == input && $0.ends == ends && (input != nil || !$0.isApplied)
+      $0.id > sweptThrough && $0.input == input && $0.ends == ends
+        && (input != nil || !$0.isApplied)
         && $0.keys.count == keys.count && $0.keys == Self.hashed(keys, for: $0.id)
     }
   }
@@ -157,15 +167,18 @@ extension JSONValue {
 
 extension StateErasures.Retraction {
   package var value: JSONValue {
-    let offsets = [journalOffset, changes.lowerBound, changes.upperBound]
+    let offsets =
+      [journalOffset, changes.lowerBound, changes.upperBound] + (isLossy ? [Offset(1)] : [])
     return .array(offsets.map { JSONValue(unsigned: $0.rawValue) })
   }
 
   package init?(_ value: JSONValue) {
-    guard let offsets = value.offsets, offsets.count == 3, offsets[1] <= offsets[2] else {
+    guard let offsets = value.offsets, (3...4).contains(offsets.count), offsets[1] <= offsets[2]
+    else {
       return nil
     }
-    self.init(journalOffset: offsets[0], changes: offsets[1]..<offsets[2])
+    self.init(
+      journalOffset: offsets[0], changes: offsets[1]..<offsets[2], isLossy: offsets.count == 4)
   }
 }
 
@@ -176,6 +189,7 @@ extension StateErasures {
       "swept": JSONValue(unsigned: sweptThrough),
     ]
     if let obstacle { members["obstacle"] = .string(obstacle) }
+    if let lostRecordsAt { members["lost_at"] = .integer(lostRecordsAt.milliseconds) }
     return .object(members)
   }
 
@@ -186,6 +200,7 @@ extension StateErasures {
     self.pending = pending.compactMap(Self.decode)
     self.recent = recent.compactMap(Self.decode)
     (sweptThrough, obstacle) = (swept, value["obstacle"]?.asString)
+    lostRecordsAt = value["lost_at"]?.asInteger.map { Timestamp(milliseconds: $0) }
     guard self.pending.count == pending.count, self.recent.count == recent.count else { return nil }
   }
 

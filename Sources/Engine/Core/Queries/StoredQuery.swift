@@ -75,6 +75,11 @@ package struct StoredQuery: DirectoryDocument {
     if spec.needsReset { document["needs_reset"] = true }
     if spec.dismissedRejections > 0 { document["dismissed"] = .int(spec.dismissedRejections) }
     if spec.erasures != StateErasures() { document["erasures"] = spec.erasures.value }
+    var former = JSONObject()
+    for name in spec.formerInputs.keys.ordered() {
+      former[name] = spec.formerInputs[name].map { .integer($0.milliseconds) }
+    }
+    if !former.isEmpty { document["former_inputs"] = .object(former) }
     return .object(document)
   }
 }
@@ -112,6 +117,9 @@ extension StoredQuery {
     spec.needsReset = reader["needs_reset"] == true
     spec.dismissedRejections = Int(reader["dismissed"]?.asInteger ?? 0)
     spec.erasures = try reader.optional("erasures") { StateErasures($0) } ?? StateErasures()
+    for (name, time) in reader["former_inputs"]?.asObject ?? [:] {
+      spec.formerInputs[name] = time.asInteger.map { Timestamp(milliseconds: $0) }
+    }
   }
 }
 

@@ -185,7 +185,8 @@ struct CascadePlan {
     leave(
       query, as: kind,
       kind == .view
-        ? "\(reason) \(Kind.rowStep(ofView: query.name))"
+        ? [reason, state.sharedRowsStep, Kind.rowStep(ofView: query.name)].compactMap { $0 }.joined(
+          separator: " ")
         : "\(reason) The rest stays in the query's state until it expires or is replaced.")
   }
 

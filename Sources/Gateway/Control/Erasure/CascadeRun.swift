@@ -154,7 +154,7 @@ struct CascadeRun {
             Array("null".utf8).withUnsafeBytes { builder.append($0, attributes, adding: headers) }
           }
         }
-        let draft = builder.finish()
+        let draft = builder.finish(annex: step.deletesInDestinations ? ErasureDelete.annex : nil)
         let result: Result<Appended, AppendError> = await request.wait {
           engine.append(draft, to: stream.shards[index], if: .none, on: executor, reply: $0)
         }

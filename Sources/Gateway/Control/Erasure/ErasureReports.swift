@@ -90,6 +90,14 @@ struct ErasureReports {
       if history.stream == nil, erasure.completedAt == nil { wasCutShort = true }
     }
     if wasCutShort { result["warning"] = .string(Self.deletionWarning) }
+    if let erasure = history.erasures.first(where: { $0.id == id }),
+      erasure.completedAt != nil || history.stream == nil
+    {
+      let warnings =
+        [result["warning"]?.asString].compactMap { $0 }
+        + StateWarnings.all(about: erasure, of: history, request)
+      if !warnings.isEmpty { result["warning"] = .string(warnings.joined(separator: " ")) }
+    }
     if history.stream == nil {
       result["stream_deleted"] = true
       result["state"] = history.openCascades.contains(id) ? "incomplete" : stateOfParts

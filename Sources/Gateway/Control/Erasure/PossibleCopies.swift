@@ -41,7 +41,12 @@ struct PossibleCopies {
       case .query:
         "Its state and its journal may hold the data. "
           + (afterCascade ? "Erase the matching keys in its inputs with cascade." : "\(cascade).")
-      case .queryOutput, .deadLetters:
+      case .queryOutput:
+        "Find the keys of the matching records with SELECT _key. If a key belongs to this person "
+          + "alone, erase it in this stream with cascade. A result with a shared key or without a "
+          + "key, such as that of a window, cannot be erased by itself. It stays until retention "
+          + "deletes it, because a trim would also delete all earlier results."
+      case .deadLetters:
         "Erase the matching records in this stream too, with cascade. They may have other keys, "
           + "which SELECT _key finds. Records without a key stay until they are trimmed."
       case .view:
@@ -103,6 +108,7 @@ struct PossibleCopies {
   private var reached: Set<String>
   private var unvisited: [Stream]
   private var families = ForkFamilies()
+  private let rebuiltViews: [ContinuousQuery]
 
   init(
     of stream: Stream, after coverage: Coverage? = nil, visibleTo scopes: Scopes, _ engine: Engine
@@ -112,6 +118,7 @@ struct PossibleCopies {
     self.coverage = coverage
     reached = [stream.name]
     unvisited = [stream]
+    rebuiltViews = engine.allQueries.filter { !$0.spec.formerInputs.isEmpty }
     if stream.table != nil, coverage == nil { add(.table, stream.name, isVisible: true) }
     addWriters(of: stream)
     while let next = unvisited.popLast() {
@@ -185,6 +192,14 @@ struct PossibleCopies {
   }
 
   private mutating func addReaders(of stream: Stream) {
+    for view in rebuiltViews where view.spec.formerInputs[stream.name] != nil {
+      add(
+        .view, view.name, isVisible: view.isVisible(to: scopes),
+        nextStep: "The view read this data before it was rebuilt over other inputs, so a cascade "
+          + "does not reach its earlier rows. \(Kind.rowStep(ofView: view.name)) Erasing a key "
+          + "that has no row still rewrites the view's state file and journal.")
+      follow(view.name, as: nil)
+    }
     for kind in ResourceKind.protectingStreams {
       for user in users(kind, that: .read, stream) {
         // A cascade does not reach the readers of an earlier stream with this name.

@@ -61,6 +61,12 @@ enum MonitoringHandlers {
     let (engine, executor) = (request.engine, request.executor)
     let error: CatalogError?
     if missed == nil, failed == nil {
+      let rows = kind == .view ? engine.stream(named: name)?.rows : nil
+      if let query = kind == .query ? engine.query(.query, named: name) : rows {
+        try await request.change(kind) { (reply: @escaping CatalogReply<Void>) in
+          engine.changeErasures(in: query, on: executor, reply: reply) { $0.lostRecordsAt = nil }
+        }
+      }
       let failure: MetaError? = await request.wait {
         engine.expiryLosses.dismiss(kind, name, on: executor, then: $0)
       }

@@ -27,13 +27,15 @@ struct QueryHealth: Sendable {
     return statuses.flatMap { query, status -> [HealthProblem] in
       let subject = QueryProblemBuilder(query: query, status: status, engine: engine, now: wall)
       switch status.state {
-      case .paused: return []
-      case .failed, .backoff: return [subject.error, subject.rejections].compactMap { $0 }
+      case .paused: return [subject.erasureLoss].compactMap { $0 }
+      case .failed, .backoff:
+        return [subject.error, subject.rejections, subject.erasureLoss].compactMap { $0 }
       case .starting, .running:
         let wait = oldestWait(of: query, status, earlier: earlier, now: now)
         return [
           wait.flatMap { $0 < Self.waitMax ? nil : subject.lag(waitingFor: $0) },
           subject.rejections, subject.pausedLookup, subject.changedColumn, subject.missingRows,
+          subject.erasureLoss,
         ].compactMap { $0 }
       }
     }
@@ -239,6 +241,20 @@ private struct QueryProblemBuilder {
       next:
         "Reset the source that writes it with `millrace connectors reset NAME`, so that it sends "
         + "all rows again.")
+  }
+
+  var erasureLoss: HealthProblem? {
+    guard let time = query.spec.erasures.lostRecordsAt else { return nil }
+    var problem = problem(
+      .recordsMissed, .critical,
+      "The \(noun) can lack records of erased keys that were appended after the erasure, because "
+        + "its input was trimmed before it applied that erasure. Other keys are not affected.",
+      next: "If those keys have received records since the erasure, append the trimmed ones again. "
+        + HealthProblem.dismissal(of: query.name))
+    problem.since = time
+    problem.action = .dismissLoss(
+      of: .init(kind: query.kind == .query ? .query : .view, name: query.name))
+    return problem
   }
 
   func lag(waitingFor wait: Duration) -> HealthProblem {

@@ -102,8 +102,10 @@ enum RowErasureHandlers {
     }
     let erasures = view.spec.erasures
     if let entry = (erasures.recent + erasures.pending).first(where: { $0.id == id }) {
-      return ErasureHandlers.document(
+      var result = ErasureHandlers.document(
         entry.summary, waitingFor: queries.waitingFor(entry, in: view))
+      result["warning"] = StateWarnings.absentNodes(request).map(JSONValue.string)
+      return result
     }
     if let id, erasures.hasForgotten(id) {
       return ["id": "\(id)", "state": "done", "waiting_for": []]

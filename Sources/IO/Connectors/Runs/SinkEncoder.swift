@@ -29,7 +29,7 @@ struct SinkEncoder {
   /// Writes a record. The unique `id` is an extension of the protocol, with which a destination can deduplicate records
   /// after a crash. Other destinations ignore it.
   func write(
-    _ record: RecordView, of shard: ShardID, isSnapshot: Bool, isChange: Bool,
+    _ record: RecordView, of shard: ShardID, isSnapshot: Bool, isChange: Bool, isErasure: Bool,
     into buffer: inout ByteBuffer
   ) {
     buffer.writeImmutableBuffer(recordHead)
@@ -48,7 +48,7 @@ struct SinkEncoder {
       isChange || !record.value.starts(with: SinkFilter.deletePrefix)
     {
       if isChange { buffer.writeStaticString(",\"change\":true") }
-      if record.isErasureDelete { buffer.writeStaticString(",\"erasure\":true") }
+      if isErasure { buffer.writeStaticString(",\"erasure\":true") }
       buffer.writeStaticString(",\"key\":")
       JSONText.writeEscapedString(key, into: &buffer)
     }

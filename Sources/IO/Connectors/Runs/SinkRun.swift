@@ -157,9 +157,10 @@ package final class SinkRun: ConnectorRun, ProcessClient {
       guard !hasEnded else { return }
       switch item {
       case .batch(let batch):
+        let erasureDeletes = batch.source.chunk.erasureDeletes
         for chunk in batch.output {
           chunk.forEachRecord(from: batch.source.range.lowerBound) { record in
-            if !record.isErasureDelete { _ = position.columns?.add(record) }
+            if !erasureDeletes.contains(record.offset) { _ = position.columns?.add(record) }
             return true
           }
         }
@@ -341,9 +342,11 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     buffer.reserveCapacity(chunks.reduce(0) { $0 + $1.byteCount } * 3 / 2)
     var count = 0
     var firstMisfit: Offset?
+    let erasureDeletes = batch.source.chunk.erasureDeletes
     for chunk in chunks where firstMisfit == nil {
       chunk.forEachRecord(from: batch.source.range.lowerBound) { record in
-        if record.isErasureDelete, mode != .appendDedup || !keepsTables { return true }
+        let isErasure = erasureDeletes.contains(record.offset)
+        if isErasure, mode != .appendDedup || !keepsTables { return true }
         if position.columns?.add(record) == true {
           firstMisfit = record.offset
           return false
@@ -352,7 +355,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
         if position.isChangeStream { verifyKey(of: record) }
         text.write(
           record, of: shard, isSnapshot: batch.isSnapshot, isChange: position.isChangeStream,
-          into: &buffer)
+          isErasure: isErasure, into: &buffer)
         newestMilliseconds = max(newestMilliseconds ?? 0, record.timestamp.milliseconds)
         count += 1
         return true

@@ -18,6 +18,8 @@ package struct StateErasurePlan: Sendable, Equatable {
   package var trace: Trace
   /// Whether every output record or row that has data of a record of the input also has that record's key.
   package var keepsKey: Bool
+  /// Complete sentences about removing what stays in the shared rows of a view, or nil if nothing does.
+  package var sharedRowsStep: String?
 }
 
 package struct PendingStateErasure: Sendable {
@@ -41,7 +43,7 @@ extension Queries {
     guard query.kind != .table else {
       return executor.execute { reply(StateErasurePlan(trace: .traced, keepsKey: true)) }
     }
-    trace(query, on: executor) { result in
+    trace(query, on: executor) { [self] result in
       guard case .success(let trace) = result, trace.inputs.count == query.spec.inputs.count else {
         let reason = "The statement cannot be analyzed. \(result.failure?.message ?? "Retry.")"
         return reply(StateErasurePlan(trace: .untraced(reason: reason), keepsKey: false))
@@ -56,8 +58,34 @@ extension Queries {
       reply(
         StateErasurePlan(
           trace: gap.map { .untraced(reason: $0) } ?? (trace.isStateless ? .stateless : .traced),
-          keepsKey: inputs.allSatisfy(\.keepsKey)))
+          keepsKey: inputs.allSatisfy(\.keepsKey),
+          sharedRowsStep: query.kind == .view
+            && inputs.contains { $0.gap != nil && !$0.isGapInHistory }
+            ? sharedRowsStep(in: query) : nil))
     }
+  }
+
+  /// Recommends a rebuild only if that would compute the same rows for all other keys.
+  private func sharedRowsStep(in view: ContinuousQuery) -> String {
+    let hasAllRecords = view.spec.inputs.allSatisfy { input in
+      guard let stream = engine.stream(of: input.stream) else { return false }
+      return input.isTable
+        || input.start.allSatisfy { $0 == .zero }
+          && stream.shards.allSatisfy { $0.earliest == .zero }
+    }
+    let kept =
+      "Shared rows keep the key's contribution, including values of DISTINCT other than _key."
+    guard hasAllRecords, let settings = StoredSettings(of: view), settings.replacement == nil,
+      settings.current.start == .earliest, settings.current.definition.keepMilliseconds == nil,
+      view.spec.settings["join"] == nil
+    else {
+      return kept
+        + " No request removes only that, because a rebuild or reset of this view can also "
+        + "change the results of other keys."
+    }
+    return kept + " To remove it, send the view's sql with a new comment to PATCH "
+      + "/v1/views/\(view.name)?rebuild=true. Omit start, so that the request fails if records "
+      + "were trimmed. After the rebuild, repeat the erasure to remove the former state's bytes."
   }
 
   /// Erases the keys of an input's records, which `Engine.erase` has already hidden in that stream. Replies with the

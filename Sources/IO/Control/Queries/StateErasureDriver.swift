@@ -63,7 +63,9 @@ final class StateErasureDriver {
       }
       )
     {
+      let now = queries.services.clock.now
       return store(in: query) {
+        if applied.retraction.isLossy { $0.lostRecordsAt = now }
         $0.update(applied.id) { entry in
           entry.retraction = applied.retraction
           entry.streamErasure = query.kind == .view ? nil : 0

@@ -43,6 +43,8 @@ final class ErasureStep {
   /// The records of the keys that were appended after the erasure, and that the state already includes.
   private var later: [ContinuousStep.Batch] = []
   private var laterBytes = 0
+  /// Whether `later` can lack records, because they are already trimmed.
+  private(set) var hasGap = false
 
   /// Returns the erasure to apply after `applied`. The journal names only the last one, so the next one waits until the
   /// catalog has that.
@@ -62,6 +64,20 @@ final class ErasureStep {
     (self.erasure, self.query, self.position) = (erasure, query, position)
     (self.session, self.services, self.reply) = (session, services, reply)
     inputs = query.inputs(reading: erasure.input)
+    hasGap = endsAmongTrimmedRecords
+  }
+
+  /// A replay goes by the times of the records since the restore, so it takes trimmed ones for earlier records.
+  private var endsAmongTrimmedRecords: Bool {
+    guard erasure.listedID != nil, let input = inputs.first,
+      let stream = services.engine.stream(of: query.spec.inputs[input].stream),
+      let restore = stream.restores.latestID
+    else { return false }
+    return zip(stream.shards, erasure.ends).contains { shard, end in
+      end > .zero && end <= shard.earliest
+        && stream.restores.restoreID(before: Offset(end.rawValue - 1), inShard: shard.index)
+          == restore
+    }
   }
 
   func start() {
@@ -132,11 +148,7 @@ final class ErasureStep {
       case .failure(let failure):
         reply(.failure(QueryFailure(message: failure.message, remedy: .replace)))
       case .success(let outcome):
-        if outcome.hasGap {
-          services.warn(
-            "the \(query.kind.rawValue) \(query.name) may lose records of an erased key that were "
-              + "appended after the erasure, because they are already trimmed")
-        }
+        hasGap = hasGap || outcome.hasGap
         findLaterRecords(in: parts.dropFirst())
       }
     }.proceed()

@@ -147,6 +147,7 @@ package final class ContinuousEngine {
     guard let eraser = eraser.take() else { preconditionFailure("a retraction needs a search") }
     try state.begin()
     var result = RetractionResult()
+    result.neededLaterRecords = eraser.needsLaterRecords
     // This frees the state of the previous statement, which has not been searched.
     while let differences = try pendingSwitch?.advance() { result.step.output += differences }
     pendingSwitch = nil

@@ -36,6 +36,7 @@ extension RetractionResult: MessageStruct {
   package mutating func codeFields(with code: inout FieldCoder) {
     code(&step)
     code(&removals)
+    code(&neededLaterRecords)
     code.require(removals.upperBound <= step.output.count)
   }
 }
@@ -56,6 +57,7 @@ extension InputTrace: MessageStruct {
     code(&gap)
     code(&keepsKey)
     code(&rowKey)
+    code(&isGapInHistory)
   }
 }
 

@@ -64,7 +64,7 @@ extension InputTrace {
       + "they have taken from it.")
   static let earlierRows = InputTrace(
     gap: "The rows are corrected, but they have other keys than the records. Their earlier "
-      + "versions in the view's stream can still contain values of the key.")
+      + "versions in the view's stream can still contain values of the key.", isGapInHistory: true)
 }
 
 extension GroupStore {

@@ -85,6 +85,11 @@ package final class StateEraser {
     return .finished
   }
 
+  /// Whether the search has found something that can include later records of the keys.
+  package var needsLaterRecords: Bool {
+    parts.contains { $0.retractor.needsLaterRecords && !$0.matches.allSatisfy(\.isEmpty) }
+  }
+
   /// Returns the output of the current statement: the removals, and the results of the later records.
   package func retract(keeping later: ContinuousStep, recordBytesMax: Int, timeLimit: Duration)
     throws(SQLError) -> (removals: [OutputRecord], results: [OutputRecord])

@@ -363,9 +363,9 @@ package final class StagedEvaluator: StepEvaluator {
       var own = target
       own.input = position
       let part = stage.evaluator.retractor(of: own)
-      if stage.evaluator.recomputesRows {
+      if !stage.groupsByKey(ofInput: position) {
         all.searches += part.searches
-      } else if stage.groupsByKey(ofInput: position) {
+      } else {
         all.needsLaterRecords = true
         for (number, var search) in part.searches.enumerated() {
           search.removal = .inStep { [self] group in

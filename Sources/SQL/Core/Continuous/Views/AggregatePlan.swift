@@ -28,6 +28,8 @@ struct AggregatePlan {
     /// The text of the term or first argument, and of the call's `FILTER`.
     var argument = ""
     var filter: String?
+    /// The identity of a call's argument, if that is a single token.
+    var argumentIdentity: [UInt8]?
   }
 
   enum Result {
@@ -121,13 +123,18 @@ struct AggregatePlan {
     }
   }
 
-  /// Returns the term that is the `_key` of this table, provided that the statement reads the table only once.
-  func term(withKeyOf table: String) -> Int? {
+  /// Returns the identity of the `_key` of this table, provided that the statement reads the table only once.
+  func keyIdentity(of table: String) -> [UInt8]? {
     let uses = view.text.outline.scopes[0].tables.filter {
       SQLText.restoringNames(in: view.tokens[$0.token].text) == table
     }
     guard uses.count == 1 else { return nil }
-    let identity = Array("\0\(uses[0].qualifier)\0_key".utf8)
+    return Array("\0\(uses[0].qualifier)\0_key".utf8)
+  }
+
+  /// Returns the term that is the `_key` of this table.
+  func term(withKeyOf table: String) -> Int? {
+    guard let identity = keyIdentity(of: table) else { return nil }
     return terms.firstIndex { $0.count == 1 && $0.first?.identity == identity }
   }
 
@@ -309,7 +316,8 @@ struct AggregatePlan {
     try add(
       Slot(
         function: function, isDistinct: isDistinct && ![.min, .max, .first].contains(function),
-        inputColumn: inputColumns.count, scale: scale, argument: argument, filter: filter?.sql),
+        inputColumn: inputColumns.count, scale: scale, argument: argument, filter: filter?.sql,
+        argumentIdentity: list.count == 1 ? list.first?.identity : nil),
       inputs: inputs, at: call)
   }
 

@@ -104,7 +104,10 @@ final class AggregateView: ContinuousOperator {
 
   func retractor(of target: ErasureTarget) -> Retractor {
     let layout = target.input == nil ? RowKeyLayout.recordKey : plan.rowKeyLayout(of: source.table)
-    return layout.map { store.retractor($0, target) } ?? Retractor()
+    if let layout { return store.retractor(layout, target) }
+    guard let identity = plan.keyIdentity(of: source.table) else { return Retractor() }
+    let sets = distinctSets.map { $0[0] }.filter { plan.slots[$0].argumentIdentity == identity }
+    return distinctValues.retractor(of: target, in: sets, hasLists: sharesDistinctEntries)
   }
 
   func run(_ step: ContinuousStep, output: StepOutput) throws(SQLError) {

@@ -1,5 +1,6 @@
 // Remembers which values the `DISTINCT` aggregates of a view's groups have seen.
 import NIOCore
+import SQLErasure
 import Wire
 
 /// Each value of a set has one bit for each aggregate that shares the set. A group keeps its values either in a short
@@ -103,6 +104,51 @@ final class DistinctValues {
   }
 
   func discard() { (keys, entries, undoLog, usedBytes) = (KeyTable(), [], nil, 0) }
+
+  /// Forgets the erased keys in the sets whose values are record keys. The totals stay, and so do the rows.
+  func retractor(of target: ErasureTarget, in sets: [Int], hasLists: Bool) -> Retractor {
+    guard !sets.isEmpty else { return Retractor() }
+    let (state, store) = (state, store)
+    func isErased(_ name: RawBytes) -> Bool {
+      var decoder = StateDecoder(name)
+      let (high, low) = (Int(decoder.byte()), Int(decoder.byte()))
+      return sets.contains(high << 8 | low)
+        && RowKeyLayout.soleTerm.matches(decoder.rest, target.keys)
+    }
+    // Returns the stored value of a group without the keys, or nil if its list has none of them.
+    func cleaned(_ value: RawBytes) -> ByteBuffer? {
+      var decoder = StateDecoder(store.accumulators(in: value))
+      guard decoder.byte() != 0 else { return nil }
+      var result = ByteBuffer(bytes: value.dropLast(decoder.rest.count))
+      var (list, kept) = (StateDecoder(decoder.sized()), ByteBuffer())
+      while !list.isAtEnd {
+        let (name, bits) = (list.sized(), list.byte())
+        guard !isErased(name) else { continue }
+        kept.writeSized(name)
+        kept.writeInteger(bits)
+      }
+      kept.withUnsafeReadableBytes { result.writeSized($0) }
+      result.writeBytes(decoder.rest)
+      return result.readableBytes < value.count ? result : nil
+    }
+    let delete = StateSearch.Removal.call { key, _ throws(SQLError) in
+      try state.delete(store.distinctKeyspace.start.followed(by: key))
+    }
+    let entries = StateSearch(store.distinctKeyspace, delete) { key, _ in
+      var decoder = StateDecoder(key)
+      _ = decoder.sized()
+      return isErased(decoder.rest)
+    }
+    let lists = store.groupKeyspaces.map { keyspace -> StateSearch in
+      let rewrite = StateSearch.Removal.call { group, _ throws(SQLError) in
+        let key = keyspace.start.followed(by: group)
+        guard let value = try state.get(key)?.withUnsafeReadableBytes(cleaned) else { return }
+        try state.put(key, value)
+      }
+      return StateSearch(keyspace, rewrite) { _, value in cleaned(value) != nil }
+    }
+    return Retractor(searches: [entries] + (hasLists ? lists : []))
+  }
 
   /// Reads what `write` has written.
   static func list(from decoder: inout StateDecoder) -> List? {

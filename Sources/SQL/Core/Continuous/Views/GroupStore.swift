@@ -84,6 +84,16 @@ final class GroupStore {
     return decoder.sized()
   }
 
+  /// Returns the end of a stored value that has its accumulators.
+  func accumulators(in value: RawBytes) -> RawBytes {
+    var decoder = StateDecoder(value)
+    _ = decoder.sized()
+    if keepTimes == .inline { _ = (decoder.signed(), decoder.signed()) }
+    return decoder.rest
+  }
+
+  var distinctKeyspace: KeyRange { scope[.distinctValues] }
+
   /// Writes the prefix of the keys under which a group's `DISTINCT` values are stored.
   func writeDistinctPrefix(of group: RawBytes, into buffer: inout ByteBuffer) {
     buffer.clear()
