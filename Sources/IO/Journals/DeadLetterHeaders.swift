@@ -3,6 +3,8 @@ import Wire
 
 package enum DeadLetterHeaders {
   private static let errorBytesMax = 512
+  /// Replaces the message for a record for which `Shard.isKeptDelete` is true.
+  package static let erasedMessage = "The record deletes an erased key."
 
   /// - Parameters:
   ///   - origin: Nil if the record has no position in `stream`.

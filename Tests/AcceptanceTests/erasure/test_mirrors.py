@@ -36,9 +36,9 @@ class Mirror:
         until(lambda: self.step() or condition(), interval=0)
 
 
-def erase(server, stream, *keys):
+def erase(server, stream, *keys, **options):
     """Returns the path of the erasure, and the response."""
-    response = server.request("POST", f"/v1/streams/{stream}:erase", {"keys": keys})
+    response = server.request("POST", f"/v1/streams/{stream}:erase", {"keys": keys, **options})
     assert response.status == 200, response
     return f"/v1/streams/{stream}/erasures/{response.json['erasure']['id']}", response.json
 
@@ -145,30 +145,47 @@ def test_a_reader_that_never_returns_is_named_and_a_reader_without_a_delete_dela
     assert server.get(second).json["missed_by"] == [{"type": "subscription", "name": "abandoned"}]
 
 
-def test_the_dead_letter_of_a_kept_delete_does_not_quote_it(tmp_path):
+def check_dead_letters(server, key):
+    """The dead-letter stream has two letters for the key's deletes, and no file has the key."""
+    assert [name for name, data in file_contents(server.directory) if key.encode() in data] == []
+    letters = [one for one in server.read_all("dead") if one.get("key") != "bob"]
+    found = [(one.get("key"), one["value"], one["headers"]["millrace-reason"]) for one in letters]
+    assert found == [(None, None, "erased")] * 2
+
+
+def test_a_subscription_dead_letters_a_kept_delete_without_its_key(fresh):
     key, marked = "ada@example.com", DELETES[1] | {"mail": "ada@example.com"}
+    server = fresh(*AT_ONCE).start()
+    server.create("users", {"table": True})
+    server.create("dead")
+    subscribe(server, "worker", "users", ordering="none", dead_letter={"stream": "dead"})
+    change(server, "users", [("bob", None), (key, marked), (key, {"n": 1})])
+    erasure, _ = erase(server, "users", key, cascade=True)
+    messages = take(server, "worker", 3)
+    assert [one["record"]["value"] for one in messages] == [None, marked, None]
+    settle(server, "worker", term=[{"ack_id": one["ack_id"], "reason": one["record"]["key"]} for one in messages])
+    wait_done(server, erasure)
+    check_dead_letters(server, key)
+    assert stored(server, "dead")[0] == ("bob", None)
+
+
+def test_a_destination_and_a_query_dead_letter_a_kept_delete_without_its_key(tmp_path):
+    key, failing, dead = "ada@example.com", "json(mail) IS NULL", {"stream": "dead"}
     with contextlib.closing(ConnectorServer(tmp_path / "server", ["destination-sqlite"], AT_ONCE)) as server:
-        server.start().create("users", {"table": True})
+        server.start().create("users")
         server.create("dead")
-        subscribe(server, "worker", "users", ordering="none", dead_letter={"stream": "dead"})
-        # The filter fails for every record, because the keys are not JSON.
+        change(server, "users", [("bob", {"mail": "bob"})])
         server.connect(
             "copy", "destination-sqlite", {"path": str(tmp_path / "copy.db")}, stream="users", target="t",
-            mode="append", filter={"where": "json(_key) IS NULL"}, dead_letter={"stream": "dead"})
-        change(server, "users", [("bob", {"n": 0})])
-        wait_for_records(server, "dead", 1)
-        assert server.request("POST", "/v1/connectors/copy:pause").status == 200
-        server.wait_for("copy", "paused")
-        change(server, "users", [(key, marked), (key, {"n": 1})])
-        erasure = server.request("POST", "/v1/streams/users:erase", {"key": key, "cascade": True}).json["erasure"]
-        messages = take(server, "worker", 3)
-        assert [one["record"]["value"] for one in messages] == [{"n": 0}, marked, None]
-        settle(server, "worker", term=[{"ack_id": one["ack_id"], "reason": one["record"]["key"]} for one in messages])
-        wait_for_records(server, "dead", 4)
-        server.request("POST", "/v1/connectors/copy:resume")
-        wait_done(server, f"/v1/streams/users/erasures/{erasure['id']}")
-        assert [name for name, data in file_contents(server.directory) if key.encode() in data] == []
-        letters = server.read_all("dead")
-        assert [one["key"] for one in letters[:2]] == ["bob", "bob"] and "millrace-connector" in letters[-1]["headers"]
-        for one in letters[2:]:
-            assert (one.get("key"), one["value"], one["headers"]["millrace-reason"]) == (None, None, "erased")
+            mode="append", where=failing, dead_letter=dead)
+        create(server, "queries", "copy", f"SELECT mail FROM users WHERE {failing}", into="out", dead_letter=dead)
+        wait_for_records(server, "dead", 2)
+        for readers in ("connectors", "queries"):
+            assert server.request("POST", f"/v1/{readers}/copy:pause").status == 200
+        server.stop()
+        change(server.start(), "users", [(key, DELETES[1] | {"mail": key})])
+        erasure, _ = erase(server, "users", key, cascade=True)
+        for readers in ("connectors", "queries"):
+            server.request("POST", f"/v1/{readers}/copy:resume")
+        wait_done(server, erasure)
+        check_dead_letters(server, key)

@@ -152,7 +152,7 @@ package final class SinkDeadLetters {
     {
       return Array("null".utf8).withUnsafeBytes {
         add(
-          $0, RecordAttributes(), at: origin, reason: "erased", "The record deletes an erased key.")
+          $0, RecordAttributes(), at: origin, reason: "erased", DeadLetterHeaders.erasedMessage)
       }
     }
     let headers = DeadLetterHeaders.make(

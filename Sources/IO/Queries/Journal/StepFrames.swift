@@ -123,6 +123,17 @@ struct StepFrames {
       }
       records.chunk.forEachRecord(from: records.range.lowerBound) { view in
         guard let record = wanted[view.offset] else { return true }
+        let source = inputs[batch.input]
+        if source.shards[record.shard].isKeptDelete(key: view.key, at: view.offset) {
+          let erased = DeadLetterHeaders.make(
+            owner: (query.kind.rawValue, query.name), stream: source.name,
+            origin: (record.shard, record.offset), reason: "erased",
+            message: DeadLetterHeaders.erasedMessage)
+          Array("null".utf8).withUnsafeBytes {
+            add(deadLetter: $0, RecordAttributes(), erased, fromShard: record.shard, to: stream)
+          }
+          return true
+        }
         let attributes = RecordAttributes(of: view)
         add(
           deadLetter: view.value, attributes, headers(record), fromShard: record.shard, to: stream)
