@@ -60,6 +60,8 @@ def test_a_cascade_is_done_only_after_its_other_parts(fresh, tmp_path, remove):
     status = until(lambda: people.status(erasure), accept=lambda status: "stream_deleted" in status)
     assert status["state"] == "removing" and "stream dead" in str(status["waiting_for"])
     restart(server, *AT_ONCE)
+    people.wait_blocked(erasure, "Delete the subscription")
+    assert server.request("DELETE", "/v1/subscriptions/worker").status == 204
     output = Cli(tmp_path, server).run("streams", "erasures", "people", "--wait").output
     assert erasure in output and "done" in output and "deleted before" in output
 

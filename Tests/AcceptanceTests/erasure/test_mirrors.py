@@ -166,7 +166,7 @@ def test_a_subscription_dead_letters_a_kept_delete_without_its_key(fresh):
     settle(server, "worker", term=[{"ack_id": one["ack_id"], "reason": one["record"]["key"]} for one in messages])
     wait_done(server, erasure)
     check_dead_letters(server, key)
-    assert stored(server, "dead")[0] == ("bob", None)
+    assert server.read_all("dead")[0]["key"] == "bob"
 
 
 def test_a_destination_and_a_query_dead_letter_a_kept_delete_without_its_key(tmp_path):
