@@ -5831,8 +5831,8 @@ components:
           items: { type: string }
         warning:
           description: |
-            Present if bytes can remain after `done`, because some node of a cluster runs an earlier version, or because
-            a stream was deleted before its records were removed.
+            Present if bytes can remain after `done`, because some node of a cluster is down or runs an earlier version,
+            a stream was deleted before its records were removed, or a view read the stream before it was rebuilt.
           type: string
         readers_behind:
           description: |

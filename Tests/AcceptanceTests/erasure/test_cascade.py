@@ -113,6 +113,7 @@ def test_no_file_keeps_the_person_and_everything_else_stays(pipeline, tmp_path):
 
         result = cascade(server, "people")
         assert result["plan"] == preview["plan"]
+        assert "checkpoints" in next(copy for copy in result["copies"] if copy.get("name") == "crm")["next_step"]
         assert sorted(rows(server, "people")) == sorted(rows(server, "profiles")) == ["bob", "eve"]
         assert rows(server, "cities") == {"Bath": {"city": "Bath", "n": 2}}
         assert "note-of-ada" not in json.dumps([server.read_all(name) for name in ("people", "out", "dead")])

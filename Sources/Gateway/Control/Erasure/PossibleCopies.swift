@@ -154,9 +154,15 @@ struct PossibleCopies {
   private mutating func add(_ kind: Kind, _ name: String, isVisible: Bool, nextStep: String? = nil)
   {
     guard isVisible else { return hasHidden = true }
+    let step = nextStep ?? kind.nextStep(for: name, afterCascade: coverage != nil)
     steps[kind, default: [:]][name] =
-      nextStep ?? kind.nextStep(for: name, afterCascade: coverage != nil)
+      kind == .sourceConnector ? "\(step) \(Self.checkpointStep)" : step
   }
+
+  private static let checkpointStep =
+    "Its checkpoints can contain the cursor or primary key of a row, and are not erased. If those "
+    + "fields are personal data, let it sync a later row, and erase the key again with cascade "
+    + "once retention has deleted the earlier records, with which the checkpoints are stored."
 
   private func isCovered(_ stream: String) -> Bool { coverage?.streams.contains(stream) == true }
 
