@@ -4542,8 +4542,9 @@ paths:
         Accepts a loss, so that it is no longer listed as a problem. Nothing is repaired, and a further loss is listed
         again. The problem's `action` has the complete request.
 
-        Without `missed` and `failed`, the request dismisses the records that the resource lost when its stream expired.
-        It then succeeds even if the resource no longer exists or has no such loss. The token needs the scope that
+        Without `missed` and `failed`, the request dismisses the records that the resource lost when its stream expired,
+        or through an erasure. Use the type `view` for a table.
+        The request then succeeds even if the resource no longer exists or has no such loss. The token needs the scope that
         manages the resource.
       parameters:
         - name: type
@@ -5816,8 +5817,8 @@ components:
         state:
           description: >-
             The records are unreadable in every state. `done` means that their bytes are removed too, unless
-            `warning` says otherwise. `incomplete` is final, and means that the stream was deleted before the cascade had
-            reached every resource, so the key can still be readable downstream.
+            `warning` says otherwise. `incomplete` is final, and means that a stream was deleted before its removal was
+            confirmed, or before the cascade had reached every resource. `warning` and `waiting_for` say what can remain.
           anyOf: [{ enum: [removing, done, incomplete] }, { type: string }]
         stream_deleted: { description: Present if the stream has been deleted or has expired., type: boolean }
         key_count: { type: integer, minimum: 1 }
@@ -5831,7 +5832,7 @@ components:
           items: { type: string }
         warning:
           description: |
-            Present if bytes can remain after `done`, because some node of a cluster is down or runs an earlier version,
+            Present if bytes can remain, because some node of a cluster is down or runs an earlier version,
             a stream was deleted before its records were removed, or a view read the stream before it was rebuilt.
           type: string
         readers_behind:
@@ -6783,6 +6784,7 @@ components:
               `records_missed` and `filter_matches_nothing`. Failed and missed records stay listed until they are
               replayed or dismissed.
             - `query` and `view`: `query_failed`, `query_retrying`, `query_lagging`, `query_input_paused`,
+              `records_missed` (an erasure can have removed later records of its keys),
               `query_column_changed` and `query_rejecting` (at least 10% and at least 5 of the last 1,000 records were
               rejected; listed until it is dismissed, or for 24 hours if there is a dead-letter stream).
             - `inbox`: `inbox_rejecting` (5 consecutive requests were rejected; ends with the next accepted event) and
@@ -6795,7 +6797,7 @@ components:
               `takeover_failed`, `uploads_unrecovered`, `retention_suspended` and `tier_snapshot_failing`.
             - `stream`: `stream_full` (its storage quota rejects appends), `stream_rejecting` (5 appends were rejected within
               an hour; the stream may not exist), `tier_failing` and `erasure_stuck`. A table can also have
-              `table_incomplete`, `query_retrying`, `query_lagging` and `query_rejecting`.
+              `table_incomplete`, `records_missed`, `query_retrying`, `query_lagging` and `query_rejecting`.
             - `token`: `token_at_quota` (its limits rejected 5 requests within an hour).
             - `nats_server`: `nats_server_down` and `nats_server_catching_up`.
 

@@ -106,6 +106,6 @@ def test_the_erasure_of_a_stream_that_another_node_deleted_reaches_the_bucket(bu
         until(lambda: stream.server.request("DELETE", stream.path).status in (204, 404), "the stream is deleted")
         for node in cluster.nodes[::-1]:
             stream.server = NodeClient(node)
-            stream.wait_done(erasure)
+            until(lambda: stream.status(erasure)["state"] != "removing", "the records are removed")
             assert not stream.traces(bucket.decompressed("/shards/").items())
         assert len(bucket.names("/shards/")) == 2 and len(bucket.names("/claim")) == 1

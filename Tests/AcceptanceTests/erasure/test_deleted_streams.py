@@ -52,7 +52,7 @@ def test_a_completed_erasure_stays_listed_for_the_age_of_the_erasure_list(fresh)
 
 
 @pytest.mark.parametrize("remove", [delete, expire])
-def test_a_cascade_is_done_only_after_its_other_parts(fresh, tmp_path, remove):
+def test_a_cascade_ends_only_after_its_other_parts(fresh, tmp_path, remove):
     server = fresh().start()
     people, _ = with_dead_letters(server)
     erasure = people.call("POST", ":erase", {"key": "ada", "cascade": True})["erasure"]["id"]
@@ -62,8 +62,9 @@ def test_a_cascade_is_done_only_after_its_other_parts(fresh, tmp_path, remove):
     restart(server, *AT_ONCE)
     people.wait_blocked(erasure, "Delete the subscription")
     assert server.request("DELETE", "/v1/subscriptions/worker").status == 204
-    output = Cli(tmp_path, server).run("streams", "erasures", "people", "--wait").output
-    assert erasure in output and "done" in output and "deleted before" in output
+    Cli(tmp_path, server).run("streams", "erasures", "people", "--wait", code=1)
+    output = Cli(tmp_path, server).run("streams", "erasures", "people").output
+    assert erasure in output and "incomplete" in output and "deleted before" in output
 
 
 def test_a_cascade_reports_a_deleted_part_and_that_it_can_no_longer_be_repeated(fresh):

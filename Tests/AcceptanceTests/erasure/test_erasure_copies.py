@@ -90,7 +90,7 @@ def test_an_erasure_outlives_its_stream_and_a_crash(fresh: Fresh, bucket: Bucket
     status = server.get(erasure).json
     assert status["state"] == "removing" and "from the bucket" in status["waiting_for"][0]
     bucket.proxy.heal()
-    wait_done(server, erasure)
+    until(lambda: server.get(erasure).json["state"] == "incomplete")
     assert b"forgotten" not in stored(bucket)
     until(lambda: "its erased records" not in problems(server))
     assert b"forgotten" not in stored(bucket) and values(server, "s") == [{"k": "new"}]

@@ -147,8 +147,9 @@ struct StreamsErasures: ClientCommand {
     let path = ClientRequest.path("streams", name, "erasures")
     if wait {
       let client = try response.client()
-      // A cascade can finish after a later erasure.
-      for erasure in try client.list(path) where erasure["state"] == "removing" {
+      // A cascade can finish after a later erasure. The command also fails if the newest erasure is incomplete.
+      for (index, erasure) in try client.list(path).enumerated()
+      where index == 0 || erasure["state"] == "removing" {
         _ = try client.waitForRemoval(erasure, in: name)
       }
     }
@@ -176,7 +177,9 @@ extension Client {
     var (erasure, reported, pause) = (erasure, [String](), Duration.milliseconds(200))
     while erasure["state"] != "done" {
       guard erasure["state"] != "incomplete" else {
-        throw CommandError("the erasure cannot finish", hint: waitingFor(erasure))
+        let reasons = [waitingFor(erasure), erasure["warning"]?.asString ?? ""]
+        throw CommandError(
+          "the erasure is incomplete", hint: reasons.filter { !$0.isEmpty }.joined(separator: " "))
       }
       let reasons = (erasure["waiting_for"]?.asArray ?? []).map(\.displayText)
       for reason in reasons where !reported.contains(reason) {

@@ -3,10 +3,13 @@ import Engine
 import Wire
 
 struct ErasureReports {
-  private static let deletionWarning =
-    "A stream was deleted before its erased records were removed. Its own files are deleted, but "
-    + "the bytes can remain in the write-ahead log or the NATS pool that it shared with other "
-    + "streams."
+  private var deletionWarning: String {
+    "A stream was deleted before its erased records were removed, so the removal cannot be "
+      + "confirmed. "
+      + (request.engine.isClustered
+        ? "The bytes can remain in the NATS pool that it shared with other streams."
+        : "The server removes a deleted stream from all of its files within a minute.")
+  }
 
   private let request: Request
   /// Newest first, and never empty.
@@ -89,7 +92,7 @@ struct ErasureReports {
       result["missed_by"] = readers(erasure.missedBy)
       if history.stream == nil, erasure.completedAt == nil { wasCutShort = true }
     }
-    if wasCutShort { result["warning"] = .string(Self.deletionWarning) }
+    if wasCutShort { result["warning"] = .string(deletionWarning) }
     if let erasure = history.erasures.first(where: { $0.id == id }),
       erasure.completedAt != nil || history.stream == nil
     {
@@ -102,6 +105,7 @@ struct ErasureReports {
       result["stream_deleted"] = true
       result["state"] = history.openCascades.contains(id) ? "incomplete" : stateOfParts
     }
+    if wasCutShort, result["state"] == "done" { result["state"] = "incomplete" }
     return result
   }
 
