@@ -359,6 +359,7 @@ extension Configuration {
     store.reserveBytes = store.walFileBytes * store.walFilesPerLane
     // docs/retention.md promises one minute, which leaves time for a checkpoint and for the writes.
     store.erasureDelay = .seconds(15)
+    store.sleep = { _ = usleep(UInt32($0.nanoseconds / 1000)) }
     store.permitsKeyBlocks = !legacyKeyFormat
     let descriptors = DescriptorBudget(self)
     store.openFilesMax = descriptors.segmentFiles

@@ -187,7 +187,9 @@ public final class Backups: BackupSource, Sendable {
       throw BackupFailure(error)
     }
     for lane in lanes { lane.executor.execute { lane.value.backup.unpinLog() } }
-    let contents = DirectoryContents(copies, at: snapshot.time, disk: disk, directory: directory)
+    let contents = DirectoryContents(
+      copies, at: snapshot.time, disk: disk, directory: directory,
+      pacer: snapshot.lanes[0].pacer?.sibling())
     let writer = ArchiveWriter(contents, at: snapshot.time) { [lanes] corruption in
       let lane = lanes[Int((corruption.shard?.rawValue ?? 0) % UInt64(lanes.count))]
       lane.executor.execute { lane.value.reader.report(corruption) }
@@ -213,6 +215,7 @@ public final class Backups: BackupSource, Sendable {
     var slots: [Int] = []
     for log in lane.logs where log.last > checkpointed {
       let target = try disk.open(BackupFiles.log(lane.number, slot: log.slot), create: true)
+        .paced(by: lane.pacer)
       defer { target.close() }
       let bytes = if let known = log.bytes { known } else { try log.handle.file.size() }
       var position = 0

@@ -13,13 +13,15 @@ final class DirectoryContents: ArchiveContents {
   private let disk: any Disk
   private let directory: String
   private let time: Timestamp
+  private let pacer: Pacer?
   /// The next members, in reverse order.
   private var waiting: [ArchiveMember] = []
   private var lanes: ArraySlice<Lane>
   private var segments: (database: SQLiteDatabase, rows: SQLiteStatement, lane: Int)?
   private var hasAddedCatalog = false
 
-  init(_ lanes: [Lane], at time: Timestamp, disk: any Disk, directory: String) {
+  init(_ lanes: [Lane], at time: Timestamp, disk: any Disk, directory: String, pacer: Pacer?) {
+    self.pacer = pacer
     self.lanes = lanes[...]
     self.time = time
     self.disk = disk
@@ -119,7 +121,7 @@ final class DirectoryContents: ArchiveContents {
 
   private func openIfPresent(_ path: String) throws(DiskError) -> (any DiskFile)? {
     do {
-      return try disk.open(path, create: false)
+      return try disk.open(path, create: false).paced(by: pacer)
     } catch {
       guard error.kind == .notFound else { throw error }
       return nil

@@ -210,6 +210,7 @@ final class CheckpointScheduler {
     let log = lane.log
     guard !shards.isEmpty || !removing.isEmpty || log.durable > log.checkpointed else { return nil }
     var plan = CheckpointPlan(logSequence: log.durable, log: log.reader, now: lane.context.time.now)
+    plan.pacer = lane.context.pacer
     plan.retained = lane.backup.retained
     plan.removedShards = removing.map(\.id)
     for shard in shards {

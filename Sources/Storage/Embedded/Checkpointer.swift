@@ -34,6 +34,7 @@ struct CheckpointPlan: Sendable {
   var logSequence: UInt64
   var log: WALReader
   var now: Timestamp
+  var pacer: Pacer?
   let obsolete = Obsolete()
 
   /// Leaves out the obsolete shards, as if they had been removed before planning.
@@ -266,9 +267,12 @@ package final class Checkpointer: Sendable {
         if unsynced.files == nil { for file in files { file.close() } }
         unsynced.files? += files
       }
-      for writer in writers { files.append(try disk.open(writer.path, create: true)) }
-      try SegmentWriter.copy(writers, from: plan.log, to: files, on: disk)
+      for writer in writers {
+        files.append(try disk.open(writer.path, create: true).paced(by: plan.pacer))
+      }
+      try SegmentWriter.copy(writers, from: plan.log, to: files, on: disk, plan.pacer)
     }
+    outcome.change.stamps.reserveCapacity(all.reduce(0) { $0 + $1.stamps.count })
     for (shard, writers) in zip(plan.shards, byShard) {
       let (id, before) = (shard.row.shard, outcome.change.stamps.count)
       for stamps in [try plan.log.stamps(shard.trimmed)] + writers.map(\.stamps) {

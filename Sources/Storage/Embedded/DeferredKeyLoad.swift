@@ -24,6 +24,7 @@ final class DeferredKeyLoad: Sendable {
   func run(on lane: Confined<Lane>, reply: @escaping ShardRecovery.KeysReply) {
     guard !lane.value.isClosed else { return reply(.failure(.gone)) }
     let checkpointer = lane.value.context.checkpointer
+    lane.value.hurryBackgroundJobs()
     lane.value.context.checkpointExecutor.execute { [self] in
       do throws(MetaError) {
         guard let keys = try readPage(from: checkpointer) else {

@@ -52,13 +52,15 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     let readers = (0..<options.readers).map { blocking("read-\($0)") }
     let corruption = CorruptionLog()
     options.emergencyReserve?.refill()
+    let clock = options.sleep.map { Pacer.Clock(time, sleep: $0) }
     var store: [Lane] = []
     for (index, lane) in opened.enumerated() {
       let checkpointExecutor = blocking("checkpoint-\(index)")
       let context = Lane.Context(
         number: lane.number, salt: recovery.salt, options: options, disk: disk, time: time,
         executor: lanes[index], commitExecutor: blocking("commit-\(index)"),
-        checkpointExecutor: checkpointExecutor, checkpointer: lane.checkpointer,
+        checkpointExecutor: checkpointExecutor, pacer: clock.map(Pacer.init),
+        checkpointer: lane.checkpointer,
         segmentReader: reader, readExecutors: readers,
         reserveBytes: options.reserveBytes * lanes.count,
         corruption: corruption, notify: news)

@@ -18,6 +18,8 @@ package final class Lane {
     var executor: any Executor
     var commitExecutor: any Executor
     var checkpointExecutor: any Executor
+    /// Paces the jobs of `checkpointExecutor`.
+    var pacer: Pacer?
     var checkpointer: Checkpointer
     var segmentReader: SegmentReader
     var readExecutors: [any Executor]
@@ -170,6 +172,9 @@ package final class Lane {
     eraser.schedule(delayFactor: WALEraser.trimDelayFactor)
     context.corruption.forget { $0.shard == shard.id && $0.offset < shard.earliest }
   }
+
+  /// Stops pacing the background jobs that are running or queued, because a request waits for them.
+  func hurryBackgroundJobs() { context.pacer?.hurry(context.checkpointExecutor) }
 
   /// Releases the files that `reader` pinned, which a stalled commit may be waiting for.
   func unpin(_ reader: WALReader) {

@@ -127,7 +127,7 @@ final class LaneCommitter {
       setStalled(true)
       lane.filePool.prepareSpareFile()
       lane.checkpoints.request()
-      return
+      return lane.hurryBackgroundJobs()
     }
     setStalled(false)
     let position = lane.log.files[file].position
@@ -232,6 +232,9 @@ final class LaneCommitter {
     counters.bytes.add(group.bytes)
     lane.log.committed(bytes: encoded.readableBytes, slot: group.slot)
     counters.logBytesInUse.set(lane.log.bytesInUse)
+    lane.context.pacer?.committed(
+      bytes: encoded.readableBytes,
+      isLogShort: lane.log.isShort(filesMax: lane.options.walFilesPerLane))
     lane.reader.cacheGroup(encoded, at: group.start)
     var address = group.start + GroupHeader.bytes
     var touched: [ShardLog] = []

@@ -33,8 +33,13 @@ package struct LaneLog {
     var isEmergency = false
     /// May contain records of deleted or trimmed shards.
     var needsErasure = false
+    /// How many bytes at the start of the file commits have overwritten since `needsErasure` was set. Nil until the file
+    /// is reused.
+    var overwrittenBytes: Int?
     /// A sync has failed, possibly in an earlier process, so the disk may hold bytes that reads do not return.
     var mayDifferFromCache = false
+
+    var isReusable: Bool { state == .free && pins == 0 && !isIrregular }
   }
 
   var files: [File] = []
@@ -50,10 +55,14 @@ package struct LaneLog {
   var durable: UInt64 { nextSequence - 1 }
 
   var active: Int? { files.firstIndex { $0.state == .active } }
-  var free: Int? { files.firstIndex { $0.state == .free && $0.pins == 0 && !$0.isIrregular } }
+  /// Prefers a file that waits for its erasure, because commits then do most of that work.
+  var free: Int? {
+    files.firstIndex { $0.isReusable && $0.needsErasure && $0.overwrittenBytes == nil }
+      ?? files.firstIndex(where: \.isReusable)
+  }
   /// The space that deleting all spare files except one would free.
   var spareBytes: Int {
-    max(0, files.count { $0.state == .free && $0.pins == 0 && !$0.isIrregular } - 1) * fileBytes
+    max(0, files.count(where: \.isReusable) - 1) * fileBytes
   }
   var bytesInUse: Int {
     files.reduce(0) { sum, file in
@@ -63,6 +72,11 @@ package struct LaneLog {
       case .sealed: sum + fileBytes
       }
     }
+  }
+
+  /// Whether more than a third of the log waits for a checkpoint, or the last available file is half full.
+  func isShort(filesMax: Int) -> Bool {
+    bytesInUse > filesMax * fileBytes / 3 || !hasRoom(forGroupOf: fileBytes / 2)
   }
 
   /// Returns the index of the file for a group of this size, starting a new file if needed, or nil if none is free.
@@ -89,12 +103,16 @@ package struct LaneLog {
     nextSequence += 1
     files[index].position += bytes
     files[index].commits += 1
+    if let overwritten = files[index].overwrittenBytes {
+      files[index].overwrittenBytes = max(overwritten, files[index].position)
+    }
   }
 
   private mutating func begin(_ index: Int) {
     files[index].generation = nextGeneration
     files[index].position = 0
     files[index].commits = 0
+    files[index].overwrittenBytes = files[index].overwrittenBytes ?? 0
     if files[index].isEmergency { files[index].isIrregular = true }
     nextGeneration += 1
   }
@@ -167,14 +185,14 @@ package struct LaneLog {
 
 extension LaneLog {
   /// Creates a durable file that is filled with zeros.
-  static func createFile(_ disk: any Disk, lane: Int, slot: Int, bytes: Int) throws(DiskError)
-    -> SharedFile
+  static func createFile(_ disk: any Disk, lane: Int, slot: Int, bytes: Int, pacer: Pacer? = nil)
+    throws(DiskError) -> SharedFile
   {
     let path = LaneFiles.log(lane, slot: slot)
     do throws(DiskError) {
       try disk.createDirectory(LaneFiles.directory(lane))
       let handle = SharedFile(try disk.open(path, create: true))
-      try handle.file.prewrite(to: bytes)
+      try handle.file.paced(by: pacer).prewrite(to: bytes)
       try handle.file.sync()
       try disk.syncDirectory(LaneFiles.directory(lane))
       try LogFileList.change(disk, lane: lane) { $0.insert(slot) }

@@ -256,6 +256,7 @@ package final class LaneReader {
     let id = shard.id
     let reader = lane.log.pin()
     let checkpointer = lane.context.checkpointer
+    lane.hurryBackgroundJobs()
     lane.context.checkpointExecutor.execute { [lane = lane.confined, unstamped] in
       let result: Result<ShardRecovery, LogError>
       do throws(LogError) {

@@ -30,6 +30,7 @@ final class SegmentWriter {
     self.entries = entries
     self.log = log
     next = entries.startIndex
+    stamps.reserveCapacity(entries.count { $0.marks.contains(.stamped) })
     indexer = SegmentIndexer(every: indexEveryBytes)
     firstIndexEntry = indexer.count(bytes: segment.bytes)
     keys = KeyFilter.Writer(runBytes: indexEveryBytes)
@@ -48,7 +49,8 @@ final class SegmentWriter {
   /// Writes each writer's file, without syncing. The shards' frames are interleaved in the log, so it is read once in
   /// log order. One read per frame would account for half of a checkpoint's work.
   static func copy(
-    _ writers: [SegmentWriter], from log: WALReader, to files: [any DiskFile], on disk: any Disk
+    _ writers: [SegmentWriter], from log: WALReader, to files: [any DiskFile], on disk: any Disk,
+    _ pacer: Pacer?
   ) throws {
     var pending: [PendingFrame] = []
     for (writerIndex, writer) in writers.enumerated() {
@@ -68,6 +70,7 @@ final class SegmentWriter {
         chunk.clear()
         try log.read(frames.last!.end - start, at: first.address, into: &chunk)
       }
+      pacer?.pause(afterReading: frames.last!.end - start)
       for frame in frames {
         let writerIndex = Int(frame.writer)
         let writer = writers[writerIndex]

@@ -43,6 +43,8 @@ public struct StoreOptions: Sendable {
   /// How long after a shard's removal, or the store's opening, a lane starts to overwrite the old records in its log
   /// files. nil leaves them until the files are reused.
   public var erasureDelay: Duration?
+  /// Blocks the calling thread. Background work is paced only if this is set.
+  package var sleep: (@Sendable (Duration) -> Void)?
   /// The minimum time for which idempotency keys are kept.
   public var keysKept = Duration.seconds(660)
   /// If false, checkpoints store one row per idempotency key, and opening the store converts existing blocks.

@@ -23,12 +23,12 @@ final class WALFilePool {
     isCreatingFile = true
     let (slot, bytes, options) = (lane.log.unusedSlot, lane.log.fileBytes, lane.options)
     let (disk, number, deleter) = (lane.context.disk, lane.context.number, lane.deleter)
-    lane.checkpoints.runInBackground { [lane = lane.confined] in
+    lane.checkpoints.runInBackground { [pacer = lane.context.pacer, lane = lane.confined] in
       let result = Result { () throws(DiskError) -> SharedFile in
         try deleter.clear(slot: slot)
         return isEmergency
           ? try LaneLog.createEmergencyFile(disk, lane: number, slot: slot, options)
-          : try LaneLog.createFile(disk, lane: number, slot: slot, bytes: bytes)
+          : try LaneLog.createFile(disk, lane: number, slot: slot, bytes: bytes, pacer: pacer)
       }
       lane.executor.execute { lane.value.filePool.created(slot, result, isEmergency: isEmergency) }
     }

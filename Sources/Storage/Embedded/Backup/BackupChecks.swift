@@ -70,7 +70,7 @@ package enum BackupChecks {
       let file = try disk.open(BackupFiles.log(lane.number, slot: log.slot), create: false)
       defer { file.close() }
       var bytes = ByteBuffer()
-      _ = try file.read(at: 0, count: try file.size(), into: &bytes)
+      _ = try file.paced(by: lane.pacer).read(at: 0, count: try file.size(), into: &bytes)
       var failure = (position: 0, defect: GroupHeader.Defect.noHeader)
       for position in stride(from: 0, to: bytes.writerIndex, by: lane.blockBytes) {
         guard expected <= log.last,

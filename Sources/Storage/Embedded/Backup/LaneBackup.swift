@@ -20,6 +20,7 @@ package struct LaneSnapshot: Sendable {
   /// Trimmed segments, whose files may already be deleted.
   package var trimmed: [SegmentCheckpoint]
   package var removed: [ShardID]
+  package var pacer: Pacer?
 }
 
 /// Keeps the files of segments that are trimmed or deleted before a backup has read them.
@@ -115,7 +116,7 @@ package final class LaneBackup {
     let deletions = lane.checkpoints.pendingDeletions
     var snapshot = LaneSnapshot(
       number: lane.context.number, salt: lane.context.salt, blockBytes: lane.options.walBlockBytes,
-      logs: [], trimmed: deletions.segments, removed: deletions.shards)
+      logs: [], trimmed: deletions.segments, removed: deletions.shards, pacer: lane.context.pacer)
     for file in lane.log.files {
       let last: UInt64
       switch file.state {

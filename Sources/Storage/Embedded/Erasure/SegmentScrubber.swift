@@ -7,7 +7,7 @@ import Wire
 
 /// Runs on the lane's checkpoint executor.
 struct SegmentScrubber: Sendable {
-  private static let chunkBytes = 1 << 20
+  private static let chunkBytes = 256 << 10
   /// With more keys, testing a run's filter takes longer than reading the run.
   private static let filteredKeysMax = 1024
 
@@ -17,10 +17,11 @@ struct SegmentScrubber: Sendable {
   private let checkpointer: Checkpointer
   private let deleter: LaneFileDeleter
   private let reserveBytes: Int
+  private let pacer: Pacer?
 
   init(_ owner: Lane) {
     let context = owner.context
-    deleter = owner.deleter
+    (deleter, pacer) = (owner.deleter, context.pacer)
     (lane, disk, reader) = (context.number, context.disk, context.segmentReader)
     (checkpointer, reserveBytes) = (context.checkpointer, context.reserveBytes)
   }
@@ -93,6 +94,7 @@ struct SegmentScrubber: Sendable {
       while next < min(skipped.lowerBound, end) {
         let chunk = try reader.read(segment, from: next, bytesMax: reader.options.indexEveryBytes)
         if removal.apply(to: chunk) != nil { return true }
+        pacer?.pause(afterReading: chunk.byteCount)
         next = chunk.end
       }
       next = max(next, skipped.upperBound)
@@ -119,7 +121,7 @@ struct SegmentScrubber: Sendable {
   private func copy(_ segment: SegmentCheckpoint, _ removal: Removal, to path: String) throws
     -> ByteBuffer
   {
-    let file = try disk.open(path, create: true)
+    let file = try disk.open(path, create: true).paced(by: pacer)
     defer { file.close() }
     try file.truncate(to: 0)
     var filters = KeyFilter.Writer(runBytes: reader.options.indexEveryBytes)

@@ -2,6 +2,9 @@
 //
 // Log files are reused, so on a quiet server they would keep old records indefinitely. A pass marks every file, then
 // fills each one with zeros as soon as a checkpoint has freed it. The active file is sealed early for that purpose.
+//
+// A busy lane overwrites its files within seconds anyway. A scheduled pass therefore waits for that, and then
+// fills only the part of each file that commits have not reached.
 import NIOCore
 import StorageCore
 import Wire
@@ -15,7 +18,11 @@ final class WALEraser {
   private unowned let lane: Lane
   /// When the next pass begins, on the monotonic clock, and its timer.
   private var next: (due: Duration, timer: ScheduledJob)?
+  /// Set while the current pass leaves the files to commits.
+  private var reuseTimer: ScheduledJob?
   private var stepTimer: ScheduledJob?
+  /// After this monotonic time, the current pass writes at full speed, so that it ends within the promised time.
+  private var pacedUntil = Duration.zero
   private var isErasingFile = false
   private var sealsAfterCommit = false
   private var begunPasses = 0
@@ -32,6 +39,7 @@ final class WALEraser {
   func cancelTimers() {
     next?.timer.cancel()
     stepTimer?.cancel()
+    reuseTimer?.cancel()
   }
 
   func commitSucceeded() {
@@ -40,38 +48,57 @@ final class WALEraser {
 
   /// Ensures that a pass begins within `delayFactor` times `options.erasureDelay`.
   func schedule(delayFactor: Int = 1) {
-    guard let delay = lane.options.erasureDelay.map({ $0 * delayFactor }), !lane.isClosing else {
-      return
-    }
+    guard let erasureDelay = lane.options.erasureDelay, !lane.isClosing else { return }
+    let delay = erasureDelay * delayFactor
     let due = lane.context.time.monotonic + delay
     if let next, next.due <= due { return }
     next?.timer.cancel()
-    let confined = lane.confined
-    next = (due, lane.executor.schedule(after: delay) { confined.value.eraser.beginPass() })
+    let (confined, generation) = (lane.confined, lane.log.nextGeneration)
+    let timer = lane.executor.schedule(after: delay) {
+      let lane = confined.value
+      let isBusy = lane.log.nextGeneration - generation >= lane.log.files.count * delayFactor
+      lane.eraser.beginPass(awaitingReuseFor: isBusy ? erasureDelay / 2 : nil)
+    }
+    next = (due, timer)
   }
 
   /// Returns the value of `completedPasses` at which the log no longer holds any frame that is committed now. Callers
   /// share the next pass, because restarting the current one for each of them could keep it from ending.
   func requestPass() -> Int {
     isPassRequested = true
+    reuseTimer.take()?.cancel()
     lane.executor.execute { [lane = lane.confined] in lane.value.eraser.advance() }
     awaitedPass = begunPasses + 1
     return awaitedPass
   }
 
-  private func beginPass() {
+  private func beginPass(awaitingReuseFor wait: Duration? = nil) {
     next.take()?.timer.cancel()
+    reuseTimer.take()?.cancel()
+    // Neither an unfinished pass nor a scrub may be delayed any further.
+    if completedPasses == begunPasses {
+      pacedUntil = lane.context.time.monotonic + (lane.options.erasureDelay ?? .zero)
+      if let wait, awaitedPass <= completedPasses {
+        reuseTimer = lane.executor.schedule(after: wait) { [lane = lane.confined] in
+          lane.value.eraser.reuseTimer = nil
+          lane.value.eraser.advance()
+        }
+      }
+    }
     begunPasses += 1
     isPassRequested = false
     // Frames of a removed shard that are still queued may go to a file that this pass does not cover.
     if lane.checkpoints.hasQueuedFramesOfRemovedShards { schedule() }
-    for index in lane.log.files.indices { lane.log.files[index].needsErasure = true }
+    for index in lane.log.files.indices {
+      lane.log.files[index].needsErasure = true
+      lane.log.files[index].overwrittenBytes = nil
+    }
     advance()
   }
 
   /// Takes the next step of the current pass, if there is one.
   func advance() {
-    guard !lane.isClosing, !isErasingFile else { return }
+    guard !lane.isClosing, !isErasingFile, reuseTimer == nil else { return }
     guard lane.log.files.contains(where: \.needsErasure) else {
       completedPasses = begunPasses
       guard exchange(&isPassRequested, with: false) else { return }
@@ -116,20 +143,27 @@ final class WALEraser {
     isErasingFile = true
     lane.log.files[index].pins += 1
     let (handle, isFull) = (lane.log.files[index].handle, needsFullOverwrite(index))
+    let start = isFull ? 0 : lane.log.files[index].overwrittenBytes ?? 0
+    let pacer = lane.context.time.monotonic < pacedUntil ? lane.context.pacer : nil
     lane.context.checkpointExecutor.executeGivingWay { [lane = lane.confined] in
-      let isErased = (try? Self.overwriteWithZeros(handle.file, isFull: isFull)) != nil
-      lane.executor.execute { lane.value.eraser.erased(handle, isErased, isFull: isFull) }
+      let file = handle.file.paced(by: pacer)
+      let isErased = (try? Self.overwriteWithZeros(file, from: start, isFull: isFull)) != nil
+      lane.executor.execute {
+        lane.value.eraser.erased(handle, isErased, from: start, isFull: isFull)
+      }
     }
   }
 
-  private func erased(_ handle: SharedFile, _ isErased: Bool, isFull: Bool) {
+  private func erased(_ handle: SharedFile, _ isErased: Bool, from start: Int, isFull: Bool) {
     isErasingFile = false
     isFailing = !isErased
     guard let index = lane.log.files.firstIndex(where: { $0.handle === handle }) else { return }
     if Invariants.isEnabled { checkInvariants(erasing: index) }
     lane.log.files[index].pins -= 1
     if isFull || !isErased { lane.log.files[index].mayDifferFromCache = !isErased }
-    lane.log.files[index].needsErasure = !isErased || needsFullOverwrite(index)
+    // A pass that began meanwhile also covers the bytes that this one skipped.
+    let skippedTooMuch = start > lane.log.files[index].overwrittenBytes ?? 0
+    lane.log.files[index].needsErasure = !isErased || skippedTooMuch || needsFullOverwrite(index)
     lane.committer.resumeIfStalled()
     if isErased { advance() } else { advanceLater() }
   }
@@ -141,12 +175,14 @@ final class WALEraser {
   }
 
   /// Blocks. The first group header stays: it has no records, and recovery needs it to keep generations increasing.
-  private static func overwriteWithZeros(_ file: any DiskFile, isFull: Bool) throws(DiskError) {
+  private static func overwriteWithZeros(_ file: any DiskFile, from first: Int, isFull: Bool)
+    throws(DiskError)
+  {
     let chunkBytes = 256 << 10
     let zeros = ByteBuffer(repeating: 0, count: chunkBytes)
     let size = try file.size()
     var chunk = ByteBuffer()
-    for start in stride(from: 0, to: size, by: chunkBytes) {
+    for start in stride(from: first, to: size, by: chunkBytes) {
       let position = max(start, GroupHeader.bytes)
       chunk.clear()
       let count = try file.read(at: position, count: start + chunkBytes - position, into: &chunk)
