@@ -33,8 +33,8 @@ package struct LaneLog {
     var isEmergency = false
     /// May contain records of deleted or trimmed shards.
     var needsErasure = false
-    /// How many bytes at the start of the file commits have overwritten since `needsErasure` was set. Nil until the file
-    /// is reused.
+    /// How many bytes at the start of the file commits have overwritten since `needsErasure` was set.
+    /// Nil until the file is reused.
     var overwrittenBytes: Int?
     /// A sync has failed, possibly in an earlier process, so the disk may hold bytes that reads do not return.
     var mayDifferFromCache = false
