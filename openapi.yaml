@@ -491,7 +491,8 @@ paths:
       summary: Get an erasure
       description: |
         A stream removes erased records in order. Any ID before the last 32 completed erasures is therefore reported as
-        `done`, without its times and key count, unless it began a cascade that still has unfinished parts. The status
+        `done`, with a `warning` and without its times and key count, unless it began a cascade that still has unfinished
+        parts. IDs are request times, so one from more than a minute before the stream's creation gets a 404. The status
         stays available for `erasure-list-age` if the stream is deleted or expires.
       responses:
         "200":
@@ -2094,7 +2095,8 @@ paths:
       summary: Get an erasure of rows
       description: |
         The erasure is `done` once its bytes have left the state, the journal and the stream of the view. Any ID before
-        the last 32 completed ones is reported as `done`, without times and `key_count`.
+        the last 32 completed ones is reported as `done`, with a `warning` and without times and `key_count`. An ID from
+        more than a minute before the view's creation gets a 404.
       responses:
         "200":
           description: The erasure.
@@ -5834,6 +5836,7 @@ components:
           description: |
             Present if bytes can remain, because some node of a cluster is down or runs an earlier version,
             a stream was deleted before its records were removed, or a view read the stream before it was rebuilt.
+            Also present if the ID is no longer listed.
           type: string
         readers_behind:
           description: |

@@ -3,13 +3,17 @@
 import base64
 import contextlib
 import json
+import shutil
 import sqlite3
 
 import pytest
 
+from support.backups import take as take_backup
 from support.cli import Cli
 from support.connectors import ConnectorServer
 from support.consumers import settle, subscribe, take
+from support.data_files import data as data_directory
+from support.data_files import tool
 from support.erased_stream import AT_ONCE, file_contents
 from support.monitoring import conforming
 from support.polling import until
@@ -140,6 +144,55 @@ def test_no_file_keeps_the_person_and_everything_else_stays(pipeline, tmp_path):
         append(server, "people", [person("zoe")], key="id")
         until(lambda: select(database, "people") == ["bob", "eve", "zoe"])
         assert server.connector("crm")["state"] == "completed"
+
+
+@pytest.mark.parametrize("is_at_once", [True, False])
+def test_a_replayed_cascade_is_done_only_when_no_part_or_journal_keeps_the_person(pipeline, tmp_path, is_at_once):
+    server, backup, listed = pipeline, tmp_path / "backup.tar", tmp_path / "list.json"
+    server.create("people")
+    create(server, "views", "latest", "SELECT max(note) AS note FROM people GROUP BY _key")
+    create(server, "queries", "notes", "SELECT id, note FROM people", into="out")
+    subscribe(server, "worker", "out")
+    with Receiver(lambda post: (200, {}, post.body)) as receiver:
+        subscribe(server, "hook", "latest", delivery={"type": "webhook", "url": receiver.url, "secret": SECRET})
+        server.connect(
+            "crm", "source-scripted", {"lines": [record(person(name)) for name in NAMES] + [state()]}, schedule="once",
+            streams=[{"name": "rows", "stream": "people", "primary_key": [["id"]]}])
+        server.wait_for("crm", "completed")
+        settle(server, "worker", term=[
+            {"ack_id": one["ack_id"], "reason": one["record"]["value"]["note"]} for one in take(server, "worker", 3)])
+        wait_for(server, "/v1/subscriptions/hook/attempts", lambda page: len(page["items"]) == 3)
+        server.stop()
+        take_backup(server.start(), backup)
+        result = cascade(server, "people")
+        assert tool("erasures", "export", listed, "--url", server.url).returncode == 0
+        server.stop()
+        directory = data_directory(server)
+        shutil.move(directory, tmp_path / "lost")
+        done = tool("restore", backup, "--data", directory, *(["--erasure-list", listed] if is_at_once else []))
+        assert done.returncode == 0, done
+        shutil.copy(tmp_path / "lost/connector.key", directory)
+        server.start()
+        if not is_at_once:
+            assert tool("erasures", "apply", listed, "--url", server.url).returncode == 0
+        wait_done(server, "people", result)
+        for stream in ("out", "latest"):
+            assert {one["state"] for one in server.get(f"/v1/streams/{stream}/erasures").json["items"]} == {"done"}
+        assert files_with(server, "note-of-ada") == []
+        reasons = [one["reason"] for one in server.get("/v1/subscriptions/worker/dead_letters").json["items"]]
+        assert sorted(reasons) == ["erased", "note-of-bob-1", "note-of-eve-1"]
+
+
+def test_the_next_steps_cover_the_views_downstream(fresh):
+    server = fresh().start()
+    server.create("s")
+    create(server, "views", "cities", "SELECT city, count(*) AS n FROM s GROUP BY city")
+    create(server, "views", "down", "SELECT city, n FROM cities")
+    subscribe(server, "worker", "cities")
+    steps = {one.get("name"): one["next_step"] for one in cascade(server, "s")["copies"]}
+    assert "Views downstream" in steps["cities"] and "even if it has disappeared" in steps["down"]
+    copies = str(server.request("POST", "/v1/views/cities:erase", {"key": "Bath"}).json["copies"])
+    assert "/v1/views/down:erase" in copies and "Repeat the erasure with cascade" not in copies
 
 
 def test_a_long_history_of_attempts_survives_a_cascade_during_deliveries(fresh):

@@ -127,6 +127,8 @@ def test_the_command_erases_and_waits(fresh, tmp_path):
     for flags in ([], ["--key", ""]):
         assert "missing or empty" in cli.run("streams", "erase", "s", *flags, code=64).error
     assert "UTF-8" in cli.run("streams", "erase", "s", "--key-file", "-", given="a".encode("utf-16"), code=64).error
+    for key, is_padded in [(" a", True), ("a\t", True), ("a b", False)]:
+        assert ("whitespace" in cli.run("streams", "erase", "s", "--key", key, "--dry-run").error) == is_padded
     preview = cli.run("streams", "erase", "s", "--key", "a", "--dry-run").output
     assert "Would erase 2 records" in preview and "backups" in preview
     assert values(server, "s") == list("aabcd")
@@ -138,6 +140,12 @@ def test_the_command_erases_and_waits(fresh, tmp_path):
     listed = json.loads(cli.run("streams", "erasures", "s", "--wait", "--json").output)["items"]
     assert [item["state"] for item in listed] == ["done"] * 32
     assert server.get(f"/v1/streams/s/erasures/{first['id']}").json["state"] == "done"
+    for is_deleted in (False, True):
+        if is_deleted:
+            assert server.request("DELETE", "/v1/streams/s").status == 204
+        assert "no longer listed" in server.get(f"/v1/streams/s/erasures/{first['id']}").json["warning"]
+        for mistyped in ("1", first["id"][:-1]):
+            assert server.get(f"/v1/streams/s/erasures/{mistyped}").json["code"] == "erasure_not_found"
 
 
 @pytest.mark.parametrize("reply, remaining", [("\n", ["a"]), ("y\n", [])])

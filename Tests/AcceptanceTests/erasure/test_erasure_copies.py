@@ -21,7 +21,7 @@ from support.cold_store import problems, store_ids
 from support.data_files import data, tool
 from support.erased_stream import wait_blocked, wait_done
 from support.polling import until
-from support.query_api import append
+from support.query_api import append, create
 
 
 def stored(bucket: Bucket) -> bytes:
@@ -45,6 +45,20 @@ def test_an_erasure_waits_for_the_objects_of_a_rehearsal(fresh: Fresh, bucket: B
         bucket.delete(name)
     wait_done(production, erasure)
     assert b"forgotten" not in stored(bucket) and values(production, "s") == [{"k": "kept"}]
+
+
+def test_a_cascade_passes_a_query_that_lost_its_state_in_a_restore(fresh: Fresh, bucket: Bucket) -> None:
+    server = cold_keys(fresh, bucket)
+    create(server, "queries", "copy", "SELECT k FROM s", into="out")
+    wait_for_snapshot(bucket)
+    server.stop()
+    server = fresh(*flags(bucket), "--tier-take-over-force")
+    restore(bucket, server)
+    response = server.start().request("POST", "/v1/streams/s:erase", {"key": "forgotten", "cascade": True})
+    assert response.status == 200, response
+    wait_done(server, f"/v1/streams/s/erasures/{response.json['erasure']['id']}")
+    assert server.request("POST", "/v1/queries/copy:reset").status == 200
+    assert until(lambda: values(server, "out")) == [{"k": "kept"}]
 
 
 def test_an_erasure_ignores_an_unrelated_store_under_the_same_prefix(fresh: Fresh, bucket: Bucket) -> None:

@@ -72,6 +72,12 @@ struct StreamsErase: ClientCommand {
         "the key is missing or empty", hint: "Use --key KEY or --key-file FILE.",
         code: ExitCodes.usage)
     }
+    let padded = keys.count { $0.first?.isWhitespace == true || $0.last?.isWhitespace == true }
+    if padded > 0 {
+      Messages.warning(
+        "found leading or trailing whitespace in \(Readable.count(padded, "key")). Keys must match "
+          + "exactly, so the same key without the whitespace is not erased.")
+    }
     return keys
   }
 

@@ -1,4 +1,4 @@
-// Adds the listed erasures that a store lacks to its streams, tables, views and queries.
+// Adds the listed erasures that a store lacks to its streams, tables, views, queries and journals.
 import Wire
 
 /// A running store, or the catalog of one that is being restored.
@@ -16,7 +16,22 @@ protocol ErasureTarget {
   func add(_ erasures: [StreamErasures.Pending], to stream: StoredStream) async throws -> Int
   /// Returns the result of `StateErasures.adopt`.
   func add(_ erasures: [StateErasures.Entry], to reader: ErasureReplay.Reader) async throws -> Int
+  /// Adds a `JournalCleanup` to the subscriptions and connectors of the streams.
+  func cleanJournals(of streams: [StoredStream], origin: ErasureOrigin, requestedAt: Timestamp)
+    async throws
   func list(_ erasures: [ListedErasure]) async throws
+}
+
+extension ErasureOrigin {
+  /// Stands for the cascades of a replay, which the list does not record. No stream has the incarnation 0.
+  fileprivate init(replayedThrough time: Timestamp) {
+    self.init(stream: 0, id: UInt64(clamping: time.milliseconds))
+  }
+
+  /// The request time of the latest erasure of a replay, or nil if this is the origin of a cascade.
+  package var replayedThrough: Timestamp? {
+    stream == 0 && id > 0 ? Timestamp(milliseconds: Int64(clamping: id)) : nil
+  }
 }
 
 /// The outcome of applying a list. Repeating a replay is harmless, even after a failure.
@@ -47,6 +62,8 @@ package struct ErasureReplay: Sendable {
   private var untouched: Set<String> = []
   /// The erasures that became pending, by the incarnation of their stream.
   private var hidden: [UInt64: [StreamErasures.Pending]] = [:]
+  /// The names of the streams and views in which erasures became pending.
+  private var affected: Set<String> = []
 
   /// - Throws: `InvalidErasureList` before any change if `exported` belongs to another store.
   init(_ archived: [ListedErasure], _ exported: ExportedErasures?, to target: some ErasureTarget)
@@ -66,6 +83,14 @@ package struct ErasureReplay: Sendable {
     for reader in try target.readers() {
       try await apply(
         inStates[ListedErasure.Identity(of: reader.document)] ?? [], to: reader, target)
+    }
+    // A store without query state has lost its other journals too.
+    if target.hasQueryState, !affected.isEmpty, case let times = missing.map(\.requestedAt),
+      let first = times.min(), let last = times.max()
+    {
+      try await target.cleanJournals(
+        of: affected.sorted().compactMap { try target.stream(named: $0) },
+        origin: ErasureOrigin(replayedThrough: last), requestedAt: first)
     }
     // The erasures of resources that this store lacks are listed too, because an older backup may have those.
     let skipped = unfinished.union(incomplete)
@@ -130,6 +155,7 @@ package struct ErasureReplay: Sendable {
     guard !needed.isEmpty else { return }
     let count = try await target.add(needed, to: stream)
     hidden[stream.incarnation, default: []] += needed.prefix(count)
+    affected.insert(stream.name)
     applied += count
     excess += needed.count - count
     unfinished.formUnion(keys.dropFirst(count))
@@ -174,6 +200,7 @@ package struct ErasureReplay: Sendable {
     let all = reader.kind == .table ? needed + lacking : needed
     guard !all.isEmpty else { return }
     let count = try await target.add(all, to: reader)
+    if reader.kind == .view { affected.insert(reader.document.name) }
     applied += min(count, needed.count)
     excess += all.count - count
     unfinished.formUnion(keys.dropFirst(count))

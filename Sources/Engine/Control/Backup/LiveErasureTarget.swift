@@ -120,6 +120,25 @@ private struct LiveErasureTarget: ErasureTarget {
     return count.value.load(ordering: .acquiring)
   }
 
+  func cleanJournals(of streams: [StoredStream], origin: ErasureOrigin, requestedAt: Timestamp)
+    async throws
+  {
+    for stream in try streams.map(live) {
+      let users =
+        engine.catalog.users(of: stream, .subscription)
+        + engine.catalog.users(of: stream, .connector)
+      for case let owner as any CleanedJournalOwner in users {
+        let result: Result<Void, CatalogError> = await wait { reply in
+          engine.changeCleanup(of: owner, on: executor, reply: reply) {
+            cleanup throws(CatalogError) in
+            try cleanup.add(origin, now: requestedAt)
+          }
+        }
+        if let error = result.failure, error != .notFound { throw error }
+      }
+    }
+  }
+
   func list(_ erasures: [ListedErasure]) async throws {
     for start in stride(from: 0, to: erasures.count, by: Self.writesAtOnce) {
       let batch = erasures[start...].prefix(Self.writesAtOnce)

@@ -9,6 +9,7 @@ package struct ErasureHistory: Sendable {
 
   package let name: String
   package let incarnation: UInt64
+  package let createdAt: Timestamp
   /// Oldest first.
   package let erasures: [ErasureSummary]
   /// Whether earlier erasures have completed and left `erasures`.
@@ -22,6 +23,7 @@ package struct ErasureHistory: Sendable {
   package init(of stream: Stream) {
     let stored = stream.erasures ?? StreamErasures()
     (name, incarnation, self.stream) = (stream.name, stream.incarnation, stream)
+    createdAt = stream.createdAt
     erasures = stored.recent + stored.pending.map(\.summary)
     hasOlder = stored.completedKeys > stored.recent.reduce(0) { $0 + $1.keyCount }
     openCascades = stored.openCascades.ids
@@ -55,6 +57,7 @@ package struct ErasureHistory: Sendable {
     }
     let value: JSONValue = [
       "name": .string(name), "incarnation": .integer(Int64(incarnation)), "erasures": .array(rows),
+      "created_at": .integer(createdAt.milliseconds),
       "has_older": .bool(hasOlder), "origins": .array(origins.map(\.value)),
       "open_cascades": .array(openCascades.map { .integer(Int64($0)) }),
     ]
@@ -69,6 +72,7 @@ package struct ErasureHistory: Sendable {
       let open = value["open_cascades"]?.asArray
     else { return nil }
     (self.name, self.incarnation, stream) = (name, UInt64(clamping: incarnation), nil)
+    createdAt = Timestamp(milliseconds: value["created_at"]?.asInteger ?? 0)
     hasOlder = value["has_older"] == true
     openCascades = open.compactMap(\.asInteger).map { UInt64(clamping: $0) }
     self.origins = origins.compactMap { ErasureOrigin($0) }

@@ -68,7 +68,10 @@ package final class RestoredCatalog {
     defer { thread.stop() }
     let meta = try SQLiteMeta(path: "\(directory)/catalog.db", on: thread)
     var failure: MetaError?
-    for bucket in [Feature.bucket, StoredStream.bucket, StoredQuery.bucket, ErasureList.bucket] {
+    for bucket in [
+      Feature.bucket, StoredStream.bucket, StoredQuery.bucket, StoredSubscription.bucket,
+      StoredConnector.bucket, ErasureList.bucket,
+    ] {
       guard failure == nil, let values = changes[bucket], !values.isEmpty else { continue }
       let errors: [MetaError?] = await withCheckedContinuation { continuation in
         // Writes that are queued by one job share a transaction.
@@ -141,6 +144,24 @@ extension RestoredCatalog: ErasureTarget {
       store(stream)
     }
     return count
+  }
+
+  func cleanJournals(of streams: [StoredStream], origin: ErasureOrigin, requestedAt: Timestamp)
+    throws
+  {
+    let incarnations = Set(streams.map(\.incarnation))
+    for record in records(in: StoredSubscription.bucket) {
+      var subscription = try StoredSubscription(name: record.key, decoding: record.value)
+      guard incarnations.contains(subscription.spec.streamIncarnation) else { continue }
+      try subscription.spec.cleanup.add(origin, now: requestedAt)
+      store(subscription)
+    }
+    for record in records(in: StoredConnector.bucket) {
+      var connector = try StoredConnector(name: record.key, decoding: record.value)
+      if incarnations.isDisjoint(with: connector.spec.streams.map(\.incarnation)) { continue }
+      try connector.spec.cleanup.add(origin, now: requestedAt)
+      store(connector)
+    }
   }
 
   private func store<Document: DirectoryDocument>(_ document: Document) {

@@ -41,10 +41,11 @@ struct CascadeRun {
       run.note(closed.failure, in: "stream \(root.name)")
     }
     guard !run.failures.isEmpty else { return id }
+    let sentences = run.failures.prefix(5).map { $0.hasSuffix(".") ? $0 : $0 + "." }
     let more = run.failures.count > 5 ? " \(run.failures.count - 5) more parts have failed." : ""
     throw Problem(
       .catalogFailed,
-      "The cascade has not reached every resource. \(run.failures.prefix(5).joined(separator: " "))"
+      "The cascade has not reached every resource. \(sentences.joined(separator: " "))"
         + "\(more) Repeat the request with the same keys.", applied: .maybe,
       facts: [("erasure", .long(id))])
   }
@@ -63,8 +64,9 @@ struct CascadeRun {
     }
     guard let ends = try await erase(in: stream) else { return }
     let (keys, origin, request) = (keys, origin, request)
+    let states = await withState(among: step.states)
     await perform(
-      step.states.map { query -> Part in
+      states.map { query -> Part in
         (
           "\(query.kind.rawValue) \(query.name)",
           {
@@ -89,6 +91,17 @@ struct CascadeRun {
     for case let subscription as Subscription in step.journals {
       await waitForDeadLetters(of: subscription)
     }
+  }
+
+  /// Omits the queries that lost their state in a restore. Call it once the records are hidden, because a reset since
+  /// the planning can have read them.
+  private nonisolated(nonsending) func withState(among queries: [ContinuousQuery]) async
+    -> [ContinuousQuery]
+  {
+    guard queries.contains(where: \.spec.needsReset),
+      (try? await request.catchUpWithCatalog()) != nil
+    else { return queries }
+    return queries.filter { engine.query($0.kind, named: $0.name)?.spec.needsReset != true }
   }
 
   /// Runs the parts concurrently, so that the timeouts of stopped queries do not add up.

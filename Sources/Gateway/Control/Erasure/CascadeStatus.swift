@@ -10,17 +10,26 @@ struct CascadeStatus {
     var subject: String
     var reason: String
     var isVisible: Bool
+    /// The times of the original requests for the work that comes from an erasure list.
+    var replayed: [Timestamp] = []
+
+    var text: String {
+      isVisible ? "In \(subject): \(reason)" : "A resource that the token cannot see is not done."
+    }
   }
 
   private static let partsShownMax = 20
 
   /// The sentences for each unfinished cascade, by the ID of its first erasure.
   private var reasons: [UInt64: [String]] = [:]
+  private var replayedParts: [Part] = []
+  private let history: ErasureHistory
 
   var unfinishedIDs: [UInt64] { Array(reasons.keys) }
 
   /// The catalog must be at least as new as `history`, or the parts of a cascade that has just closed can be missing.
   init(of history: ErasureHistory, _ request: Request) {
+    self.history = history
     let nextStep =
       history.stream != nil
       ? "If its request has failed, repeat it with the same keys."
@@ -30,9 +39,8 @@ struct CascadeStatus {
     }
     var listed: [UInt64: Set<String>] = [:]
     for part in Self.parts(visibleTo: request.access.scopes, request.loop.gateway) {
-      let text =
-        part.isVisible
-        ? "In \(part.subject): \(part.reason)" : "A resource that the token cannot see is not done."
+      if !part.replayed.isEmpty { replayedParts.append(part) }
+      let text = part.text
       for origin in part.origins where origin.stream == history.incarnation {
         if listed[origin.id, default: []].insert(text).inserted {
           reasons[origin.id, default: []].append(text)
@@ -43,9 +51,30 @@ struct CascadeStatus {
 
   /// Empty if no part of the erasure is pending.
   func waitingFor(_ id: UInt64) -> [String] {
-    let all = reasons[id] ?? []
+    var seen: Set<String> = []
+    let all = ((reasons[id] ?? []) + possibleParts(of: id).map(\.text)).filter {
+      seen.insert($0).inserted
+    }
     let omitted = all.count - Self.partsShownMax
     return all.prefix(Self.partsShownMax) + (omitted > 0 ? ["\(omitted) more are not done."] : [])
+  }
+
+  /// The erasure list does not record cascades. A replayed part can therefore belong to any erasure that was requested
+  /// before it and had not completed in this store by then.
+  private func possibleParts(of id: UInt64) -> [Part] {
+    guard !replayedParts.isEmpty else { return [] }
+    let listed = history.erasures.first { $0.id == id }
+    // An erasure that has left the history completed no later than the oldest one in it.
+    let (start, end) = (listed?.requestedAt, (listed ?? history.erasures.first)?.completedAt)
+    return replayedParts.filter { part in
+      // A pending erasure already reports the progress of its own stream.
+      if end == nil, history.stream != nil, part.subject == "stream \(history.name)" {
+        return false
+      }
+      return part.replayed.contains { (time: Timestamp) in
+        (start ?? time) <= time && time <= (end ?? time)
+      }
+    }
   }
 
   /// A view's part ends only after it has added the erasures of its stream, so the states are listed first.
@@ -56,14 +85,16 @@ struct CascadeStatus {
         origins: state.origins, subject: "\(state.kind.rawValue) \(state.name)",
         reason: state.waitingFor,
         isVisible: state.kind == .query
-          ? scopes.allow(.manageQueries, on: state.name) : scopes.maySee(stream: state.name))
+          ? scopes.allow(.manageQueries, on: state.name) : scopes.maySee(stream: state.name),
+        replayed: state.replayedRequest.map { [$0] } ?? [])
     }
     let streams = engine.streamsWithPendingErasures.map { stream in
       Part(
         origins: stream.erasures?.pending.flatMap(\.origins) ?? [],
         subject: "stream \(stream.name)",
         reason: engine.erasureStatus(of: stream)?.waitingFor ?? "",
-        isVisible: scopes.maySee(stream: stream.name))
+        isVisible: scopes.maySee(stream: stream.name),
+        replayed: stream.erasures?.pending.filter(\.isReplayed).map(\.summary.requestedAt) ?? [])
     }
     let journals = engine.catalog.cleanups.pending.map { owner in
       Part(
@@ -71,7 +102,8 @@ struct CascadeStatus {
         subject: "\(owner.resourceKind.rawValue) \(owner.name)",
         reason: owner.cleanup.obstacle
           ?? "Its journal is cleaned with the next batch of erasures (--erase-interval).",
-        isVisible: owner.isVisible(to: scopes))
+        isVisible: owner.isVisible(to: scopes),
+        replayed: owner.cleanup.requests.compactMap(\.origin.replayedThrough))
     }
     let deleted = engine.erasuresAwaitingBucket.map { name, origins in
       Part(

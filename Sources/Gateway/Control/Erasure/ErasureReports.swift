@@ -3,6 +3,11 @@ import Engine
 import Wire
 
 struct ErasureReports {
+  static let unlistedWarning =
+    "This ID is no longer listed, so the server cannot confirm that it belonged to an erasure. "
+    + "The state is inferred from the later erasures that have completed."
+  private static let clockSkewMax = Duration.seconds(60)
+
   private var deletionWarning: String {
     "A stream was deleted before its erased records were removed, so the removal cannot be "
       + "confirmed. "
@@ -71,19 +76,26 @@ struct ErasureReports {
     return result
   }
 
+  /// An ID is the time of its request, on the clock of any node.
+  static func isPossible(_ id: UInt64, inStreamCreatedAt time: Timestamp) -> Bool {
+    time - Timestamp(milliseconds: Int64(clamping: id)) <= clockSkewMax
+  }
+
   /// Returns nil if there is no such erasure.
   func document(_ id: UInt64) -> JSONObject? {
     let listed = incarnations.first { history, cascades in
-      history.erasures.contains { $0.id == id } || !cascades.waitingFor(id).isEmpty
+      history.erasures.contains { $0.id == id } || cascades.unfinishedIDs.contains(id)
     }
     // A stream removes its records in order, so that is done for an erasure that has left the history.
     let later = incarnations.last { history, _ in
       history.hasOlder && id < history.erasures.first?.id ?? 0
+        && Self.isPossible(id, inStreamCreatedAt: history.createdAt)
     }
     guard let (history, cascades) = listed ?? later else { return nil }
     let parts = cascades.waitingFor(id)
     let stateOfParts = JSONValue.string(parts.isEmpty ? "done" : "removing")
     var result: JSONObject = ["id": "\(id)", "state": stateOfParts, "waiting_for": .texts(parts)]
+    if listed == nil { result["warning"] = .string(Self.unlistedWarning) }
     var wasCutShort = withDeletedPart.contains(ErasureOrigin(stream: history.incarnation, id: id))
     if let erasure = history.erasures.first(where: { $0.id == id }) {
       let status = history.stream.flatMap { request.engine.erasureStatus(of: $0) }

@@ -95,7 +95,10 @@ actor JournalCleaner {
     let inView = StateErasureCalls.pending(gateway).filter {
       $0.kind == .view && $0.name == stream.name
     }
-    return Set(
+    let replays =
+      inView.contains { $0.replayedRequest != nil }
+      ? subscription.cleanup.requests.map(\.origin).filter { $0.replayedThrough != nil } : []
+    return Set(replays).union(
       keeping.flatMap {
         $0.origins + [ErasureOrigin(stream: stream.incarnation, id: $0.summary.id)]
       }

@@ -20,6 +20,10 @@ struct PossibleCopies {
     case httpCaches = "http_caches"
     case backups
 
+    static let missingRowStep =
+      "Erase the row even if it has disappeared, because that still rewrites the view's state file "
+      + "and journal."
+
     static func rowStep(ofView name: String) -> String {
       "If a row belongs to this key alone, erase it by its own key with POST "
         + "/v1/views/\(name):erase. Do not erase a total that others share. "
@@ -32,8 +36,12 @@ struct PossibleCopies {
     }
 
     /// No step may destroy anything but the data of the erased keys.
-    fileprivate func nextStep(for name: String, afterCascade: Bool) -> String {
-      let cascade = "Repeat the erasure with cascade"
+    fileprivate func nextStep(for name: String, afterCascade: Bool, erasedView: String? = nil)
+      -> String
+    {
+      let cascade =
+        erasedView.map { "Erase the matching keys in the inputs of the view \($0) with cascade" }
+        ?? "Repeat the erasure with cascade"
       let untraced =
         "It reads a stream in which the key cannot be traced. Erase the keys there with cascade"
       return switch self {
@@ -49,11 +57,12 @@ struct PossibleCopies {
       case .deadLetters:
         "Erase the matching records in this stream too, with cascade. They may have other keys, "
           + "which SELECT _key finds. Records without a key stay until they are trimmed."
+      case .view where erasedView != nil:
+        "\(Self.rowStep(ofView: name)) \(Self.missingRowStep)"
       case .view:
         afterCascade
           ? "It reads a stream or view in which the key cannot be traced, so erase the data there "
-            + "first. \(Self.rowStep(ofView: name)) Erasing a key that has no row still rewrites "
-            + "the view's state file and journal."
+            + "first. \(Self.rowStep(ofView: name)) \(Self.missingRowStep)"
           : "\(cascade), which retracts the key's records. To remove a row that remains and "
             + "belongs to this key alone, send its own key to POST /v1/views/\(name):erase."
       case .table:
@@ -102,6 +111,8 @@ struct PossibleCopies {
   private let engine: Engine
   private let scopes: Scopes
   private let coverage: Coverage?
+  /// The view whose rows are erased by their own keys. That route has no `cascade`.
+  private let erasedView: String?
   /// The next step for each name.
   private var steps: [Kind: [String: String]] = [:]
   private var hasHidden = false
@@ -116,6 +127,7 @@ struct PossibleCopies {
     self.engine = engine
     self.scopes = scopes
     self.coverage = coverage
+    erasedView = stream.view?.name
     reached = [stream.name]
     unvisited = [stream]
     rebuiltViews = engine.allQueries.filter { !$0.spec.formerInputs.isEmpty }
@@ -154,7 +166,8 @@ struct PossibleCopies {
   private mutating func add(_ kind: Kind, _ name: String, isVisible: Bool, nextStep: String? = nil)
   {
     guard isVisible else { return hasHidden = true }
-    let step = nextStep ?? kind.nextStep(for: name, afterCascade: coverage != nil)
+    let step =
+      nextStep ?? kind.nextStep(for: name, afterCascade: coverage != nil, erasedView: erasedView)
     steps[kind, default: [:]][name] =
       kind == .sourceConnector ? "\(step) \(Self.checkpointStep)" : step
   }
@@ -202,8 +215,8 @@ struct PossibleCopies {
       add(
         .view, view.name, isVisible: view.isVisible(to: scopes),
         nextStep: "The view read this data before it was rebuilt over other inputs, so a cascade "
-          + "does not reach its earlier rows. \(Kind.rowStep(ofView: view.name)) Erasing a key "
-          + "that has no row still rewrites the view's state file and journal.")
+          + "does not reach its earlier rows. \(Kind.rowStep(ofView: view.name)) "
+          + Kind.missingRowStep)
       follow(view.name, as: nil)
     }
     for kind in ResourceKind.protectingStreams {

@@ -107,8 +107,13 @@ enum RowErasureHandlers {
       result["warning"] = StateWarnings.absentNodes(request).map(JSONValue.string)
       return result
     }
-    if let id, erasures.hasForgotten(id) {
-      return ["id": "\(id)", "state": "done", "waiting_for": []]
+    if let id, erasures.hasForgotten(id), let stream = request.engine.stream(named: name),
+      ErasureReports.isPossible(id, inStreamCreatedAt: stream.createdAt)
+    {
+      return [
+        "id": "\(id)", "state": "done", "waiting_for": [],
+        "warning": .string(ErasureReports.unlistedWarning),
+      ]
     }
     throw Problem(
       .erasureNotFound,

@@ -27,6 +27,8 @@ package struct PendingStateErasure: Sendable {
   package var name: String
   package var id: UInt64
   package var origins: [ErasureOrigin]
+  /// The time of the original request, if the erasure comes from an erasure list.
+  package var replayedRequest: Timestamp?
   /// One or more complete sentences.
   package var waitingFor: String
 }
@@ -85,7 +87,8 @@ extension Queries {
     }
     return kept + " To remove it, send the view's sql with a new comment to PATCH "
       + "/v1/views/\(view.name)?rebuild=true. Omit start, so that the request fails if records "
-      + "were trimmed. After the rebuild, repeat the erasure to remove the former state's bytes."
+      + "were trimmed. After the rebuild, repeat the erasure to remove the former state's bytes. "
+      + "Views downstream still need the row erased by its own key, even if it has disappeared."
   }
 
   /// Erases the keys of an input's records, which `Engine.erase` has already hidden in that stream. Replies with the
@@ -164,6 +167,7 @@ extension Queries {
       query.spec.erasures.pending.map {
         PendingStateErasure(
           kind: query.kind, name: query.name, id: $0.id, origins: $0.origins,
+          replayedRequest: $0.listedID == nil ? nil : $0.summary.requestedAt,
           waitingFor: waitingFor($0, in: query))
       }
     }
