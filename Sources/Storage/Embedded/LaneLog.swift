@@ -74,9 +74,9 @@ package struct LaneLog {
     }
   }
 
-  /// Whether more than a third of the log waits for a checkpoint, or the last available file is half full.
+  /// Whether more than a quarter of the log waits for a checkpoint, or the last available file is half full.
   func isShort(filesMax: Int) -> Bool {
-    bytesInUse > filesMax * fileBytes / 3 || !hasRoom(forGroupOf: fileBytes / 2)
+    bytesInUse > filesMax * fileBytes / 4 || !hasRoom(forGroupOf: fileBytes / 2)
   }
 
   /// Returns the index of the file for a group of this size, starting a new file if needed, or nil if none is free.

@@ -31,6 +31,8 @@ package final class Pacer: Sendable {
   private static let window = Duration.milliseconds(100)
   /// Shorter pauses are combined, because each one costs two context switches.
   private static let pauseMin = Duration.microseconds(100)
+  /// On a saturated core, a pause lasts up to one scheduler tick too long. The following steps make up for that.
+  private static let catchUpMax = Duration.milliseconds(4)
 
   private struct State {
     var windowStart = Duration.zero
@@ -83,7 +85,7 @@ package final class Pacer: Sendable {
       guard !state.isLogShort, state.waiters == 0 else { return .zero }
       let rate = Double(Self.bytesPerSecondMin) + Self.fillFactor * state.fillRate
       let cost = min(Duration.seconds(Double(bytes) / rate), Self.busyPeriod)
-      state.due = max(state.due + cost, now)
+      state.due = max(state.due + cost, now - Self.catchUpMax)
       return state.due - now
     }
     if pause >= Self.pauseMin { clock.sleep(pause) }
