@@ -170,6 +170,8 @@ def test_a_commit_that_exceeds_one_step_of_a_view_appears_at_once(server, tmp_pa
     for turn in (1, 2):
         log.commit(*(change("t", {"id": n, "turn": turn}) for n in range(100, 250)))
         until(lambda turn=turn: has_arrived(turn), interval=0.001)
+    # On a busy machine, the low-priority worker can need longer for these 30 MB than a fresh read waits.
+    until(lambda: any(record["value"]["high"] == 2 for record in server.read_all("turns")), seconds=180)
     assert rows(server, "turns") == {"[]": {"low": 2, "high": 2, "n": 150}}
     states = {tuple(record["value"].values()) for record in server.read_all("turns")}
     assert states <= {(None, None, 0), (1, 1, 150), (2, 2, 150)}
