@@ -1,6 +1,5 @@
 // Compresses consecutive frames into one object.
 import CZstd
-import Glibc
 import NIOCore
 import StorageCore
 import Wire
@@ -91,8 +90,6 @@ final class ObjectWriter: @unchecked Sendable {
     filters.endRun()
     block.clear()
     blockCount += 1
-    // Appends on this core would otherwise wait for the kernel's next tick.
-    sched_yield()
   }
 
   private func writeSkippable(_ contents: ByteBuffer, followedBy trailerBytes: Int = 0) {

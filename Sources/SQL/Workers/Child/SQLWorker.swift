@@ -47,7 +47,6 @@ package final class SQLWorker {
     SQLEngine.describeLimits(memory: setup.memoryLimitText, time: setup.timeLimitText)
     TemporaryFileQuota.install(
       bytesMax: setup.temporaryBytesMax, appendReserveBytes: setup.reservedDiskBytes)
-    StepPacing.install()
     let outcome = Result { () throws(SQLError) in try Sandbox.enter(setup) }
     send(WorkerMessage(.ready) { $0.put(outcome) })
     guard case .success = outcome else { throw .closed }
@@ -57,10 +56,7 @@ package final class SQLWorker {
       switch message.kind {
       case .call:
         guard let sessions else { throw .malformed }
-        StepPacing.begin()
-        let reply = try sessions.perform(session: message.body.take(), message.body.take())
-        StepPacing.end()
-        send(reply)
+        send(try sessions.perform(session: message.body.take(), message.body.take()))
       case .check, .equalities, .evaluate:
         try filter(&message, memoryBytesMax: setup.memoryBytesMax)
       case .statement:
