@@ -20,7 +20,7 @@ Steps = list[tuple[float, float]]
 
 
 class IdleMinIO(MinIO):
-    """Stands in for a remote bucket: it stores objects in memory, and runs only while the load generator sleeps."""
+    """Simulates a remote bucket: it stores objects in memory, and runs only while the load generator sleeps."""
 
     parent_directory = "/dev/shm"
 

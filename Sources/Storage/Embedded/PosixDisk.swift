@@ -322,14 +322,14 @@ private final class PosixFile: DiskFile {
   /// The page cache uses folios as large as the writes that created them, and a commit visits every block of the folios
   /// that it touches. A commit of 36 KiB takes 60 µs with folios of 256 KiB, and 35 µs with this size.
   private static let folioBytes = 16 << 10
+  private static let zeros = ByteBuffer(repeating: 0, count: folioBytes)
 
   func prewrite(to size: Int) throws(DiskError) {
-    let zeros = ByteBuffer(repeating: 0, count: Self.folioBytes)
     for start in stride(from: try self.size(), to: size, by: Self.pacedBytes) {
       let end = min(size, start + Self.pacedBytes)
       for position in stride(from: start, to: end, by: Self.folioBytes) {
         let count = min(Self.folioBytes, end - position)
-        try write([zeros.getSlice(at: 0, length: count)!], at: position)
+        try write([Self.zeros.getSlice(at: 0, length: count)!], at: position)
       }
       try pace(end - start, at: start)
     }
