@@ -135,7 +135,8 @@ private struct Appender {
     guard let response = clients[index].receive() else { return }
     guard response.status == 200 else { fail(String(decoding: response.body, as: UTF8.self)) }
     latency.record(now() - dueAt[index])
-    free.append(index)
+    // The connections take turns, because the server closes one that stays unused.
+    free.insert(index, at: 0)
   }
 }
 
