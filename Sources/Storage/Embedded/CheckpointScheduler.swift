@@ -119,7 +119,7 @@ final class CheckpointScheduler {
   func runPostponed() {
     guard let (job, timer) = postponed.take() else { return }
     timer.cancel()
-    runInBackground(job)
+    lane.context.checkpointExecutor.execute(job)
   }
 
   /// Starts the checkpoint that was requested while a backup had paused them, if any.
@@ -169,7 +169,11 @@ final class CheckpointScheduler {
       let elapsed = time.monotonic - start
       lane.executor.execute { lane.value.checkpoints.completed(result, elapsed) }
     }
-    if mayPostpone, hasManyShortLivedShards { postpone(job) } else { runInBackground(job) }
+    if mayPostpone, hasManyShortLivedShards {
+      postpone(job)
+    } else {
+      lane.context.checkpointExecutor.execute(job)
+    }
   }
 
   /// Whether the planned checkpoint writes many shards, and many others were removed before they had a segment.
@@ -186,18 +190,6 @@ final class CheckpointScheduler {
       confined.value.checkpoints.runPostponed()
     }
     postponed = (job, timer)
-  }
-
-  /// Runs `job` on the checkpoint executor, at low CPU priority unless that could let the log fill up. Under load,
-  /// low priority gets a tenth of a core, and a checkpoint of thousands of shards then takes half a minute.
-  func runInBackground(_ job: @escaping @Sendable () -> Void) {
-    let shards = max(dirty.count, attempt.map { $0.shards.count + $0.removedShards.count } ?? 0)
-    let halfOfLog = lane.options.walFilesPerLane * lane.log.fileBytes / 2
-    if shards <= Self.fewShards, lane.log.bytesInUse <= halfOfLog {
-      lane.context.checkpointExecutor.executeGivingWay(job)
-    } else {
-      lane.context.checkpointExecutor.execute(job)
-    }
   }
 
   /// Plans a checkpoint of everything that is committed but not yet in segments. Returns nil if there is nothing.

@@ -23,7 +23,7 @@ final class WALFilePool {
     isCreatingFile = true
     let (slot, bytes, options) = (lane.log.unusedSlot, lane.log.fileBytes, lane.options)
     let (disk, number, deleter) = (lane.context.disk, lane.context.number, lane.deleter)
-    lane.checkpoints.runInBackground { [pacer = lane.context.pacer, lane = lane.confined] in
+    lane.context.checkpointExecutor.execute { [pacer = lane.context.pacer, lane = lane.confined] in
       let result = Result { () throws(DiskError) -> SharedFile in
         try deleter.clear(slot: slot)
         return isEmergency

@@ -1,21 +1,17 @@
-// Tests that checkpoints run at low CPU priority only when they can afford to.
+// Tests that checkpoints run at normal CPU priority, because commits can wait for them.
 import Engine
 import Glibc
 import Synchronization
 import Testing
 
 @Suite struct `Checkpoint priority` {
-  @Test func `only checkpoints of few shards run at low priority`() throws {
+  @Test func `checkpoints, new log files and erasures run at normal priority`() throws {
     let fixture = StoreFixture()
-    try fixture.open { $0.walFileBytes = 1 << 20 }
-    let owners = try (1...100).map { try fixture.owner($0) }
-    for (count, lowPriorityJobs) in [(100, 0), (3, 1), (100, 0)] {
-      for owner in owners.prefix(count) { #expect(fixture.append(owner, ["1"]) == nil) }
-      let before = fixture.scheduler.lowPriorityJobs.load(ordering: .relaxed)
-      fixture.makeCheckpoint()
-      #expect(
-        fixture.scheduler.lowPriorityJobs.load(ordering: .relaxed) == before + lowPriorityJobs)
-    }
+    try fixture.open { $0.erasureDelay = .seconds(15) }
+    #expect(fixture.append(try fixture.owner(1), ["1"]) == nil)
+    fixture.makeCheckpoint()
+    for _ in 0..<40 { fixture.scheduler.advance(by: .seconds(1)) }
+    #expect(fixture.scheduler.lowPriorityJobs.load(ordering: .relaxed) == 0)
   }
 
   @Test func `jobs after a low-priority job wait for it and run at normal priority`() async {

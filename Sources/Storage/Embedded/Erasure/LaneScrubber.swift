@@ -125,7 +125,7 @@ final class LaneScrubber {
     isRunning = true
     let (id, segments, scrubber) = (shard.id, shard.segments, SegmentScrubber(lane))
     let segment = segments.first { $0.endOffset > next && max(next, $0.baseOffset) < removal.end }
-    lane.checkpoints.runInBackground { [lane = lane.confined] in
+    lane.context.checkpointExecutor.execute { [lane = lane.confined] in
       let failure = Result { () throws(ScrubFailure) in
         guard let segment else { return try scrubber.removeFiles(of: id, except: segments) }
         try scrubber.scrub(segment, removal)

@@ -145,7 +145,7 @@ final class WALEraser {
     let (handle, isFull) = (lane.log.files[index].handle, needsFullOverwrite(index))
     let start = isFull ? 0 : lane.log.files[index].overwrittenBytes ?? 0
     let pacer = lane.context.time.monotonic < pacedUntil ? lane.context.pacer : nil
-    lane.context.checkpointExecutor.executeGivingWay { [lane = lane.confined] in
+    lane.context.checkpointExecutor.execute { [lane = lane.confined] in
       let file = handle.file.paced(by: pacer)
       let isErased = (try? Self.overwriteWithZeros(file, from: start, isFull: isFull)) != nil
       lane.executor.execute {
