@@ -195,8 +195,11 @@ package final class Checkpointer: Sendable {
       try finishReplacement()
       if syncsAll { barrier = try disk.witness() }
       // Delete first, because on a completely full disk that frees the space for the writes.
-      for shard in plan.shards {
-        for segment in shard.removed { try remove(segment, plan.retained, &unsynced) }
+      var removedBytes = 0
+      for segment in plan.shards.flatMap(\.removed) {
+        removedBytes += segment.bytes
+        let pacer = removedBytes <= Self.pacedRemovalBytesMax ? plan.pacer : nil
+        try remove(segment, plan.retained, pacer, &unsynced)
       }
       for shard in plan.removedShards {
         let directory = SegmentFiles.directory(shard)
@@ -237,16 +240,24 @@ package final class Checkpointer: Sendable {
     }
   }
 
+  /// A checkpoint deletes further segments at full speed, so that a huge trim delays it by only a few seconds.
+  private static let pacedRemovalBytesMax = 1 << 30
+
   private func remove(
-    _ segment: SegmentCheckpoint, _ retained: RetainedSegments?, _ unsynced: inout Unsynced
+    _ segment: SegmentCheckpoint, _ retained: RetainedSegments?, _ pacer: Pacer?,
+    _ unsynced: inout Unsynced
   ) throws(DiskError) {
     let records = SegmentFiles.records(segment.shard, segment.baseOffset)
     retained?.retain(records, disk)
+    let deletion = PacedDeletion(records, bytes: segment.bytes, on: disk, pacer)
     // The files may be missing already if a crash happened before their removal was recorded.
     try disk.remove(records)
     try disk.remove(SegmentFiles.index(segment.shard, segment.baseOffset))
     try disk.remove(SegmentFiles.keys(segment.shard, segment.baseOffset))
     unsynced.add(SegmentFiles.directory(segment.shard))
+    guard let deletion else { return }
+    try disk.syncDirectory(SegmentFiles.directory(segment.shard))
+    deletion.shrink()
   }
 
   private func writeFrames(

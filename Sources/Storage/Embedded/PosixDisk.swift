@@ -3,6 +3,7 @@ import CPlatform
 import Glibc
 import NIOCore
 import StorageCore
+import Synchronization
 import Wire
 
 public final class PosixDisk: Disk {
@@ -102,6 +103,8 @@ public final class PosixDisk: Disk {
   public func open(_ path: String, create: Bool) throws(DiskError) -> any DiskFile {
     let flags = access == .exclusive ? O_RDWR | (create ? O_CREAT : 0) : O_RDONLY
     let root = root
+    PosixFile.opensInProgress.add(1, ordering: .sequentiallyConsistent)
+    defer { PosixFile.opensInProgress.subtract(1, ordering: .sequentiallyConsistent) }
     let descriptor = try call("open", path) { openat(root, path, flags | O_CLOEXEC, Self.fileMode) }
     return PosixFile(descriptor: descriptor, path: path)
   }
@@ -219,8 +222,16 @@ public final class PosixDisk: Disk {
   }
 }
 
+extension DiskFile {
+  /// True only if the file has no name, and no other descriptor in any process refers to it.
+  var isLastReference: Bool { (self as? PosixFile)?.hasNoOtherReference() ?? false }
+}
+
 /// Thread-safe, because it uses only positional system calls.
 private final class PosixFile: DiskFile {
+  /// Such a call may have found a file just before its name was removed.
+  static let opensInProgress = Atomic(0)
+
   private let descriptor: CInt
   private let path: String
 
@@ -338,6 +349,19 @@ private final class PosixFile: DiskFile {
   func allocate(to size: Int) throws(DiskError) {
     let code = posix_fallocate(descriptor, 0, size)
     guard code == 0 else { throw DiskError("fallocate", path, code) }
+  }
+
+  /// Linux grants a write lease only to a file's sole descriptor.
+  func hasNoOtherReference() -> Bool {
+    // Glibc does not export F_SETSIG and F_SETLEASE.
+    let (setSignal, setLease): (CInt, CInt) = (10, 1024)
+    var status = stat()
+    guard fstat(descriptor, &status) == 0, status.st_nlink == 0,
+      Self.opensInProgress.load(ordering: .sequentiallyConsistent) == 0,
+      // A broken lease would otherwise raise SIGIO, which ends the process. SIGURG is ignored.
+      fcntl(descriptor, setSignal, SIGURG) == 0, fcntl(descriptor, setLease, F_WRLCK) == 0
+    else { return false }
+    return fcntl(descriptor, setLease, F_UNLCK) == 0
   }
 
   func close() { _ = Glibc.close(descriptor) }

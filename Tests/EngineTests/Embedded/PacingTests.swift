@@ -1,5 +1,6 @@
 // Tests the rate of background work, and the erasure of log files that commits overwrite.
 import Engine
+import Glibc
 import Testing
 import Wire
 
@@ -47,6 +48,33 @@ import Wire
     #expect(seconds(fillRate: 1e6) == 0)
     scheduler.run()
     #expect(seconds(fillRate: 1e6) > 0)
+  }
+
+  @Test(arguments: ["none", "name", "link", "reader"])
+  func `a file shrinks only when nothing else refers to it`(reference: String) throws {
+    let directory = TemporaryDirectory()
+    defer { withExtendedLifetime(directory) {} }
+    let (disk, bytes) = (try PosixDisk(directory.path, access: .exclusive), 2 << 20)
+    let reader = try disk.open("old", create: true)
+    try reader.truncate(to: bytes)
+    if reference != "reader" { reader.close() }
+    defer { if reference == "reader" { reader.close() } }
+    if reference == "link" { #expect(link("\(directory.path)/old", "\(directory.path)/copy") == 0) }
+    // O_PATH shows the size without counting as a reader.
+    let observer = open("\(directory.path)/old", 0o10000000 | O_CLOEXEC)
+    defer { close(observer) }
+    pacer.committed(bytes: 1, isLogShort: false)
+    let deletion = try #require(PacedDeletion("old", bytes: bytes, on: disk, pacer))
+    if reference != "name" { try disk.remove("old") }
+    var status = stat()
+    // A concurrent test counts as a possible reader while it opens a file or starts a process.
+    for _ in 0..<(reference == "none" ? 10_000_000 : 1) {
+      deletion.shrink()
+      #expect(fstat(observer, &status) == 0)
+      if status.st_size < bytes { break }
+      sched_yield()
+    }
+    #expect(status.st_size == (reference == "none" ? 512 << 10 : bytes))
   }
 
   @Test(arguments: 1...20)

@@ -94,6 +94,7 @@ struct SeccompFilter {
     SystemCall(x86: 4, arm: nil),  // stat
     SystemCall(x86: 6, arm: nil),  // lstat
     SystemCall(x86: 91, arm: 52),  // fchmod
+    SystemCall(x86: 277, arm: 84),  // sync_file_range
   ]
 
   private static let fileControl = SystemCall(x86: 72, arm: 25)  // fcntl

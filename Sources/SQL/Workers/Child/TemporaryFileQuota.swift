@@ -78,6 +78,7 @@ enum TemporaryFileQuota {
 
   /// Returns whether `count` bytes may be written to `file`, and sets `errno` if not.
   private static func admit(_ count: Int, to file: CInt) -> Bool {
+    StateWriteback.willWrite(count, to: file)
     let count = max(count, blockBytes)
     return state.withLock { state in
       state.lastFile = max(state.lastFile, file)

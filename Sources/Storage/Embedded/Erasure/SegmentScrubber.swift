@@ -7,7 +7,7 @@ import Wire
 
 /// Runs on the lane's checkpoint executor.
 struct SegmentScrubber: Sendable {
-  private static let chunkBytes = 256 << 10
+  private static let chunkBytes = 128 << 10
   /// With more keys, testing a run's filter takes longer than reading the run.
   private static let filteredKeysMax = 1024
 
@@ -106,8 +106,14 @@ struct SegmentScrubber: Sendable {
     let replacement = SegmentReplacement(lane: lane, shard: segment.shard)
     let keysPath = SegmentFiles.keys(segment.shard, segment.baseOffset)
     try checkpointer.begin(replacement)
-    // After a failure, the next job or checkpoint tries again and reports it.
-    defer { try? checkpointer.finishReplacement() }
+    let deletion = PacedDeletion(path, bytes: segment.bytes, on: disk, pacer)
+    defer {
+      // After a failure, the next job or checkpoint tries again and reports it.
+      if (try? checkpointer.finishReplacement()) != nil, let deletion {
+        reader.forget(segment)
+        deletion.shrink()
+      }
+    }
     let filters = try copy(segment, removal, to: replacement.draft)
     try disk.remove(keysPath)
     try disk.rename(replacement.draft, to: path)
@@ -129,6 +135,8 @@ struct SegmentScrubber: Sendable {
     while next < segment.endOffset {
       let stored = try reader.read(segment, from: next, bytesMax: Self.chunkBytes)
       let chunk = removal.apply(to: stored) ?? stored
+      // Examining every record delays commits on this core about as much as writing it.
+      pacer?.pause(afterWriting: stored.byteCount)
       chunk.forEachFrame { filters.add($0, $1) }
       for buffer in chunk.buffers {
         try file.writePaced(buffer, at: position)

@@ -26,6 +26,8 @@ package final class Pacer: Sendable {
   private static let fillFactor = 1.5
   /// Reading this many bytes delays commits about as much as writing one.
   private static let readsPerWrite = 8
+  /// Freeing this many bytes does too.
+  private static let freesPerWrite = 4
   /// Occasional commits therefore slow a job down only briefly.
   private static let busyPeriod = Duration.milliseconds(20)
   private static let window = Duration.milliseconds(100)
@@ -74,15 +76,23 @@ package final class Pacer: Sendable {
     executor.execute { [self] in state.withLock { $0.waiters -= 1 } }
   }
 
+  /// False while jobs run at full speed.
+  var isPacing: Bool {
+    clock.time.monotonic.nanoseconds < clock.busyUntilNanoseconds.load(ordering: .relaxed)
+      && state.withLock { !$0.isLogShort && $0.waiters == 0 }
+  }
+
+  /// Blocks.
+  func pause(afterFreeing bytes: Int) { pause(afterWriting: bytes / Self.freesPerWrite) }
+
   /// Blocks.
   func pause(afterReading bytes: Int) { pause(afterWriting: bytes / Self.readsPerWrite) }
 
   /// Blocks. The time that the work itself took counts towards the pause.
   func pause(afterWriting bytes: Int) {
+    guard isPacing else { return }
     let now = clock.time.monotonic
-    guard now.nanoseconds < clock.busyUntilNanoseconds.load(ordering: .relaxed) else { return }
     let pause = state.withLock { state -> Duration in
-      guard !state.isLogShort, state.waiters == 0 else { return .zero }
       let rate = Double(Self.bytesPerSecondMin) + Self.fillFactor * state.fillRate
       let cost = min(Duration.seconds(Double(bytes) / rate), Self.busyPeriod)
       state.due = max(state.due + cost, now - Self.catchUpMax)
