@@ -60,7 +60,7 @@ struct Listing: PagedListing {
       objects.append(ListedObject(name: name(of: key), bytes: bytes))
     }
     for key in page.folders where keys.insert(key).inserted {
-      folders.append(String(name(of: key).dropLast()))
+      folders.append(String(name(of: key).unicodeScalars.dropLast()))
     }
     nextQuery = page.next.map { query(at: $0) }
     return .success(())
@@ -106,7 +106,7 @@ private struct ListingPage {
       folders.append(key)
     }
     for entry in result.all("Contents") {
-      guard let key = entry["Key"]?.text, key.hasPrefix(prefix),
+      guard let key = entry["Key"]?.text, key.utf8.starts(with: prefix.utf8),
         let bytes = entry["Size"]?.text.flatMap({ Int($0) }), bytes >= 0
       else { return nil }
       objects.append((key, bytes))

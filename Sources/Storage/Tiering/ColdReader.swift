@@ -121,6 +121,10 @@ struct ColdReader {
       guard block.offsets.overlaps(range) else { return true }
       guard block.mayContain || run.offsets.isEmpty else { return false }
       let end = min(block.offsets.upperBound, range.upperBound)
+      // Blocks that are out of order or impossibly large are corrupt, and end the search as a wrong checksum does.
+      guard end >= run.offsets.upperBound, block.frameBytes <= .max - run.bytes else {
+        return false
+      }
       run.offsets = (block.mayContain ? run.offsets.lowerBound : end)..<end
       if block.mayContain { run.bytes += block.frameBytes }
       return true

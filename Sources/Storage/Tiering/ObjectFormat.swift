@@ -10,6 +10,8 @@ package enum ObjectFormat {
   static let version: UInt64 = 1
   static let skippableMagic: UInt32 = 0x184d_2a50
   static let skippableHeaderBytes = 8
+  /// zstd needs at least 4 bytes for each 128 KiB, so a larger size is rejected before its memory is allocated.
+  private static let compressionRatioMax = 1 << 15
 
   /// A range of an object's bytes, and its checksum.
   struct Extent: Sendable {
@@ -51,7 +53,8 @@ package enum ObjectFormat {
       for _ in 0..<(try count()) {
         let extent = try extent(at: start, within: object.storedBytes)
         let (end, lastTime, bytes) = (try offset(), try time(), try number())
-        guard next < end, bytes <= object.bytes else { throw fault("invalid block") }
+        guard next < end, bytes <= object.bytes, bytes <= extent.range.count * compressionRatioMax
+        else { throw fault("invalid block") }
         blocks.append(Block(extent: extent, offsets: next..<end, lastTime: lastTime, bytes: bytes))
         (start, next) = (extent.range.upperBound, end)
       }
