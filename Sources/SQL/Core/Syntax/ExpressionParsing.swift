@@ -23,6 +23,9 @@ extension SyntaxParser {
     nesting += 1
     defer { nesting -= 1 }
     guard nesting < Self.nestingMax else { throw Failure() }
+    let siblingHeight = height
+    height = 0
+    defer { height = max(height, siblingHeight) }
     var left = try operand(in: select)
     while let level = Self.levels[peek()], level >= lowest {
       left = try operation(after: left, level: level)
@@ -34,11 +37,11 @@ extension SyntaxParser {
     _ kind: Expression.Kind, from start: Int, token: Int, _ children: [Expression] = [],
     in select: Select
   ) throws(Failure) -> Expression {
-    let node = Expression(
+    height += 1
+    guard height <= Self.heightMax else { throw Failure() }
+    return Expression(
       kind, start...(position - 1), token: token, name: tokens[token].text.asciiLowercased,
       children: children, in: select)
-    guard node.height <= Self.heightMax else { throw Failure() }
-    return node
   }
 
   private func operation(after left: Expression, level: Int) throws(Failure) -> Expression {
@@ -155,24 +158,26 @@ extension SyntaxParser {
     if !skip("all") { skip("distinct") }
     let arguments = skip("*") || peek() == ")" ? [] : try expressions(in: select)
     try expect(")")
-    let call = try node(.call, from: start, token: start, arguments, in: select)
+    var filter: Expression?
+    var window: Window?
     if peek(1) == "(", skip("filter") {
       position += 1
       try expect("where")
-      call.filter = try expression(in: select)
+      filter = try expression(in: select)
       try expect(")")
     }
     if skip("over") {
       if peek() == "(" {
-        call.window = try window(in: select)
+        window = try self.window(in: select)
       } else if isAtName {
-        call.window = Window()
-        call.window?.base = tokens[try name()].text.asciiLowercased
+        window = Window()
+        window?.base = tokens[try name()].text.asciiLowercased
       } else {
         position -= 1
       }
     }
-    call.range = start...(position - 1)
+    let call = try node(.call, from: start, token: start, arguments, in: select)
+    (call.filter, call.window) = (filter, window)
     return call
   }
 }

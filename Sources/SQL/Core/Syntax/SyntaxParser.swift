@@ -23,10 +23,16 @@ final class SyntaxParser {
   static let nestingMax = 200
   static let heightMax = 2000
   private static let joinWords = StatementOutline.words("cross full inner left natural outer right")
+  /// SQLite accepts the subtracted words as names where no expression can start, as in `AS current_date`.
+  private static let reservedWords = StatementOutline.reservedWords.subtracting(
+    StatementOutline.words("cast current_date current_time current_timestamp raise"))
 
   let tokens: [SQLToken]
   var position = 0
   var nesting = 0
+  /// The levels of the current expression so far, including those in its subqueries, filters and windows. Its limit
+  /// bounds all recursion over the tree, including deallocation.
+  var height = 0
   private(set) var queries: [Query] = []
 
   init(_ tokens: [SQLToken]) { self.tokens = tokens }
@@ -49,7 +55,7 @@ final class SyntaxParser {
 
   var isAtName: Bool {
     position < tokens.count && (tokens[position].isName || tokens[position].kind == .string)
-      && !StatementOutline.reservedWords.contains(peek())
+      && !Self.reservedWords.contains(peek())
   }
 
   /// Returns the index of the name.
@@ -263,6 +269,7 @@ final class SyntaxParser {
       }
     }
     qualifier = try alias() ?? qualifier
+    if skip("not") { try expect("indexed") }
     let source = Source(kind, start...(position - 1), in: select)
     source.qualifier = qualifier
     select.sources.append(source)

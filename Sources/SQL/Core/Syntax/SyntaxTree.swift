@@ -18,8 +18,6 @@ package final class Expression {
   /// The lowercase form of `token`.
   package let name: String
   package let children: [Expression]
-  /// The number of levels, which bounds recursion.
-  let height: Int
   package var query: Query?
   package var filter: Expression?
   package var window: Window?
@@ -41,7 +39,6 @@ package final class Expression {
     self.children = children
     self.select = select
     clause = select.currentClause
-    height = children.reduce(0) { max($0, $1.height) } + 1
   }
 
   package var withoutParentheses: Expression {
