@@ -58,6 +58,8 @@ let package = Package(
     .library(name: "Membership", targets: ["Membership"]),
     .library(name: "Engine", targets: ["Engine"]),
     .library(name: "Gateway", targets: ["Gateway"]),
+    // Only for fuzz/, which imports these modules with @testable.
+    .library(name: "_FuzzedModules", targets: ["SQLCore", "S3"]),
   ],
   dependencies: [
     .package(url: "https://github.com/apple/swift-nio", .upToNextMinor(from: "2.101.0")),
@@ -224,7 +226,7 @@ let package = Package(
     .testTarget(
       name: "FuzzTests",
       dependencies: [
-        "Wire", "Membership", "Gateway", "CJansson",
+        "Wire", "Membership", "Gateway", "SQLCore", "S3", "CJansson",
         logging,
         .product(name: "NIOEmbedded", package: "swift-nio"),
       ],

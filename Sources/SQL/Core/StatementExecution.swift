@@ -73,7 +73,7 @@ final class StatementRun {
     }
   }
 
-  private func compile() throws(SQLError) -> CompiledStatement {
+  func compile() throws(SQLError) -> CompiledStatement {
     guard request.text.utf8.count <= Self.textBytesMax else {
       throw SQLError(
         .invalid,

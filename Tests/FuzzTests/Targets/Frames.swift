@@ -1,6 +1,7 @@
 // Fuzzes the frame and cursor decoders, with both invalid and valid checksums.
 import NIOCore
-import Wire
+
+@testable import Wire
 
 /// The first byte selects a mode: 0 keeps the checksums, 1 repairs them, and 2 also reads two concatenated frames.
 func fuzzFrame(_ bytes: UnsafeRawBufferPointer) {
@@ -69,7 +70,7 @@ private func read(_ chunk: FrameChunk) -> UInt64 {
 
 /// The header CRC at byte 8 covers byte 12 to the end of the extras. The payload CRC at byte 12 covers the remainder.
 /// See docs/dev/formats.md.
-private func forgeChecksums(_ frame: inout [UInt8]) {
+func forgeChecksums(_ frame: inout [UInt8]) {
   guard frame.count >= 72 else { return }
   func number(_ offset: Int, _ count: Int) -> Int {
     (0..<count).reduce(0) { $0 | Int(frame[offset + $1]) << (8 * $1) }

@@ -18,6 +18,10 @@ struct FuzzTarget: Sendable {
     Self(name: "http2", run: fuzzHTTP2, mutants: 300),
     Self(name: "packet", run: fuzzPacket, mutants: 800),
     Self(name: "swim", run: fuzzSwim, mutants: 10),
+    Self(name: "sql", run: fuzzSQL, mutants: 50),
+    Self(name: "regex", run: fuzzRegex, mutants: 1000),
+    Self(name: "object", run: fuzzObject, mutants: 1000),
+    Self(name: "xml", run: fuzzXML, mutants: 500),
   ]
 }
 
