@@ -98,6 +98,10 @@ struct SQLPools: Sendable {
         "millrace_filter_matches_total", .counter, "Records that matched a filter.",
         value: Double(counts.matches)),
       MetricSample(
+        "millrace_filter_ticket_errors_total", .counter,
+        "Records and rows that were hidden because the condition of a ticket raised an error.",
+        value: Double(counts.pinnedFailures)),
+      MetricSample(
         "millrace_filter_batches_queued", .gauge, "Batches that are waiting for a filter worker.",
         value: Double(filters.queuedJobs)),
       MetricSample(

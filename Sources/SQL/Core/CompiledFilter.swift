@@ -9,6 +9,10 @@ package final class CompiledFilter {
   /// The size limit of each expression.
   package static let textBytesMax = 4096
 
+  /// The number of records for which the pinned condition raised an error in the last evaluation. This is not part of
+  /// the result, because only the operator may learn it.
+  package private(set) var pinnedFailureCount = 0
+
   private let stages: [FilterStage]
   private let usesHeaders: Bool
 
@@ -34,6 +38,7 @@ package final class CompiledFilter {
     var result = FilterResult(end: buffer.load(batch, includingHeaders: usesHeaders))
     var rows = buffer.rows
     var values: [ByteBuffer] = []
+    var pinnedFailures: [FilterResult.Failure] = []
     for stage in stages where !rows.isEmpty {
       let outcome = stage.run(
         over: rows, timeLimit: timeLimit / stages.count, outputBytesMax: outputBytesMax)
@@ -41,12 +46,16 @@ package final class CompiledFilter {
       result.end = outcome.earlyEnd ?? result.end
       values = outcome.values
       var observations = stage.statement.takeObservations()
-      guard stage.clause != .pinned else { continue }
+      guard stage.clause != .pinned else {
+        pinnedFailures = outcome.failures
+        continue
+      }
       result.failures += outcome.failures
       // The projection sees a subset of the condition's records.
       observations.records = max(0, observations.records - result.fields.records)
       result.fields.merge(observations)
     }
+    pinnedFailureCount = pinnedFailures.count { $0.offset < result.end }
     result.failures = result.failures.filter { $0.offset < result.end }.sorted {
       $0.offset < $1.offset
     }

@@ -10,6 +10,8 @@ package final class FilterPool: FilterEvaluator {
     package var matches = 0
     /// Jobs that found the queue full.
     package var rejected = 0
+    /// Records for which the condition of a ticket raised an error.
+    package var pinnedFailures = 0
   }
 
   /// The frames of one request. The caller asks again for the remainder of a longer range.
@@ -24,7 +26,7 @@ package final class FilterPool: FilterEvaluator {
   private let later: @Sendable (@escaping @Sendable () -> Void) -> Void
 
   package init(_ limits: WorkerLimits, host: WorkerHost) {
-    let runner = FilterSupervisor(timeout: limits.filterTimeout)
+    let runner = FilterSupervisor(timeout: limits.filterTimeout, warn: host.warn)
     self.runner = runner
     later = host.later
     let setup = WorkerSetup(

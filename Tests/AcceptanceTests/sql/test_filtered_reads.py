@@ -7,6 +7,7 @@ import http.client
 import http.server
 import json
 import random
+import re
 import socket
 import struct
 import threading
@@ -336,6 +337,18 @@ def test_errors_and_warnings_reveal_nothing_outside_the_pinned_condition(secured
     assert len(page["records"]) == 2 and "skipped" not in page
     assert ["does not occur" in warning for warning in page["warnings"]] == [True]
     assert "skipped" not in secured.server.get(secured.url("abs(n) = 1")).json
+
+
+def test_an_error_in_a_tickets_condition_is_reported_to_the_operator(secured):
+    def errors():
+        text = secured.server.get("/metrics", headers=secured.admin).body.decode()
+        return int(re.findall(r"^millrace_filter_ticket_errors_total (\d+)", text, re.MULTILINE)[0])
+
+    before = errors()
+    for condition in ("user = 'ada'", "abs(n) = 1", "abs(n) = 2"):
+        assert secured.server.get(secured.url(condition)).status == 200
+    assert errors() - before == 2
+    assert "the condition of a ticket raised an error" in secured.server.log_text()
 
 
 def test_a_browser_reconnects_only_with_its_own_condition(secured):

@@ -78,6 +78,7 @@ package final class SQLWorker {
     let batch = message.kind == .evaluate ? try message.body.take(ScanBatch.self) : nil
     // The heap limit is for the whole process, so the cached filters must not count against it.
     SQLEngine.limitMemory(toBytes: SQLEngine.memoryUsedBytes + memoryBytesMax)
+    var pinnedFailureCount = 0
     let outcome = Result { () throws(SQLError) -> FilterResult in
       if message.kind == .equalities {
         var result = FilterResult(end: .zero)
@@ -94,14 +95,17 @@ package final class SQLWorker {
         filters.offer(filter, for: key, now: now)
       }
       guard let batch else { return FilterResult(end: .zero) }
-      return try filter.evaluate(
+      let result = try filter.evaluate(
         batch.chunk, range: batch.range, shard: batch.shard, timeLimit: timeLimit,
         outputBytesMax: Self.filterOutputBytesMax)
+      pinnedFailureCount = filter.pinnedFailureCount
+      return result
     }
     send(
       WorkerMessage(.filtered) {
         $0.put((Duration(clock: CLOCK_THREAD_CPUTIME_ID) ?? start) - start)
         $0.put(outcome)
+        $0.put(pinnedFailureCount)
       })
   }
 }

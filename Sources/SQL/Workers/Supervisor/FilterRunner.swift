@@ -13,16 +13,22 @@ final class FilterSupervisor: Sendable {
   /// For decoding, compiling and encoding, which the worker does not count towards the time limit.
   private static let overheadTime = Duration.milliseconds(100)
   private static let checkInterval = Duration.milliseconds(20)
+  private static let warningInterval = Duration.seconds(60)
 
   private enum Response {
-    case result(Result<FilterResult, SQLError>, cost: Duration)
+    case result(Result<FilterResult, SQLError>, cost: Duration, pinnedFailures: Int)
     case lost(WorkerKillReason)
   }
 
   let statistics = Mutex(FilterPool.Statistics())
   private let timeout: Duration
+  private let warn: @Sendable (String) -> Void
+  private let nextWarning = Mutex(Duration.zero)
 
-  init(timeout: Duration) { self.timeout = timeout }
+  init(timeout: Duration, warn: @escaping @Sendable (String) -> Void) {
+    self.timeout = timeout
+    self.warn = warn
+  }
 
   var limitText: String {
     "\(DurationText.format(timeout)) of CPU time per MiB of records (--filter-timeout)"
@@ -50,13 +56,14 @@ final class FilterSupervisor: Sendable {
     }
     while var job = unanswered.popFirst() {
       switch awaitResponse(to: job, from: worker) {
-      case .result(let outcome, let cost):
+      case .result(let outcome, let cost, let pinnedFailures):
         // A quick check says nothing about the cost of evaluating records.
         let isCheap = cost <= Self.cheapTime(of: job)
         if !isCheap || job.kind != .check {
           pool.withQueue { $0.record(isCheap ? .low : .high, of: job.key) }
         }
         count(outcome, of: job)
+        if pinnedFailures > 0 { report(pinnedFailures: pinnedFailures) }
         job.reply(outcome)
       case .lost(let reason):
         worker.kill(reason)
@@ -98,7 +105,10 @@ final class FilterSupervisor: Sendable {
           if case .success(let result) = outcome, !Self.isValid(result, for: job) {
             throw .malformed
           }
-          return .result(outcome, cost: cost)
+          let pinnedFailures: Int = try message.body.take()
+          let records = job.batch.map { $0.range.upperBound.distance(from: $0.range.lowerBound) }
+          guard pinnedFailures <= records ?? 0 else { throw .malformed }
+          return .result(outcome, cost: cost, pinnedFailures: pinnedFailures)
         }
       } catch {
         return .lost(WorkerKillReason(error))
@@ -139,6 +149,21 @@ final class FilterSupervisor: Sendable {
       $0.records += result.end.distance(from: batch.range.lowerBound)
       $0.matches += result.matches.count
     }
+  }
+
+  /// The warning omits the condition and the error, because both can contain personal data.
+  private func report(pinnedFailures: Int) {
+    statistics.withLock { $0.pinnedFailures += pinnedFailures }
+    let now = Duration.monotonicNow
+    let isDue = nextWarning.withLock { next in
+      guard now >= next else { return false }
+      next = now + Self.warningInterval
+      return true
+    }
+    guard isDue else { return }
+    warn(
+      "the condition of a ticket raised an error, so records or rows were hidden from the ticket's "
+        + "holder. To see the error, read with a token and pass the condition as `where`")
   }
 
   private func error(for reason: WorkerKillReason) -> SQLError {
