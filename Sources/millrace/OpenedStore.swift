@@ -33,7 +33,7 @@ struct OpenedStore {
   init(
     directoryOf configuration: Configuration, lanes: [any Executor], clock: any TimeSource,
     logger: Logger
-  ) throws(StartFailure) {
+  ) async throws(StartFailure) {
     let data = configuration.data
     var threads: [ThreadExecutor] = []
     func makeThread(_ name: String) -> ThreadExecutor {
@@ -80,14 +80,12 @@ struct OpenedStore {
       log = try open()
     } catch .damaged(let damages) where configuration.truncateDamaged {
       // Log the loss before truncating, because no record of it remains afterwards.
-      for damage in damages {
-        logger.warning(
-          "--truncate-damaged: truncating the write-ahead log at the corruption",
-          metadata: [
-            "file": "\(data)/\(damage.file)", "byte": "\(damage.position)",
-            "reason": "\(damage.reason)",
-          ])
-        for line in damage.words(names) { logger.warning("about to discard: \(line)") }
+      for damage in damages { Self.logDiscarded(damage, in: data, names, logger) }
+      // New records will reuse the discarded offsets, so cursors and webhook IDs must change as after a restore.
+      do throws(MetaError) {
+        try await RestoreDetection.expectLostRecords(meta, on: lanes[0])
+      } catch {
+        throw StartFailure(error, data: data)
       }
       options.truncatesDamaged = true
       do throws(StoreOpenError) {
@@ -108,5 +106,17 @@ struct OpenedStore {
     backups = Backups(
       of: log, meta, disk: disk, directory: data, time: clock, on: makeThread("backup"))
     self.threads = threads
+  }
+
+  private static func logDiscarded(
+    _ damage: LogDamage, in data: String, _ names: [ShardID: ShardName], _ logger: Logger
+  ) {
+    logger.warning(
+      "--truncate-damaged: truncating the write-ahead log at the corruption",
+      metadata: [
+        "file": "\(data)/\(damage.file)", "byte": "\(damage.position)",
+        "reason": "\(damage.reason)",
+      ])
+    for line in damage.words(names) { logger.warning("about to discard: \(line)") }
   }
 }

@@ -61,7 +61,7 @@ final class Server: Sendable {
     switch configuration.storeLocation {
     case .file:
       cluster = nil
-      store = try OpenedStore(
+      store = try await OpenedStore(
         directoryOf: configuration, lanes: lanes, clock: clock, logger: logger)
     case .nats(let location):
       // This comes first because it locks the data directory, which two nodes must not share.

@@ -9,6 +9,21 @@ import Logging
 enum RestoreDetection {
   private static let bucket = RestoreSigns.bucket
   private static let key = RestoreSigns.catalogFileKey
+  /// Differs from the creation time of every file.
+  private static let noFile = Array("-1".utf8)
+
+  /// Makes the next `run` record a restore, even after a crash. Unlike the marker file, this does not give the store a
+  /// new identity in its bucket.
+  static func expectLostRecords(_ meta: any MetaStore, on executor: any Executor)
+    async throws(MetaError)
+  {
+    let result = await withCheckedContinuation { continuation in
+      meta.put(bucket, key, noFile, if: .always, on: executor) {
+        continuation.resume(returning: $0)
+      }
+    }
+    _ = try result.get()
+  }
 
   /// Must finish before the first append.
   static func run(
@@ -35,8 +50,9 @@ enum RestoreDetection {
       if let error { throw error }
       logger.warning(
         """
-        the data directory was restored or copied. Cursors beyond its records are rejected from \
-        now on. Tokens that were revoked after the backup are valid again; revoke them again
+        the data directory was restored or copied, or its log was truncated. Cursors beyond its \
+        records are rejected from now on. If you restored a backup, tokens that were revoked after \
+        the backup are valid again; revoke them again
         """)
       unlink(marker)
     }

@@ -286,6 +286,23 @@ def test_a_damaged_log_is_refused_and_cut_only_when_asked(killed):
     assert tool("verify", data(killed)).returncode == 0
 
 
+def test_readers_do_not_skip_the_records_that_reuse_truncated_offsets(fresh):
+    server = fresh("--loops", "1")
+    server.start()
+    fill(server, streams=1)
+    intact, lost = (server.read("s0", 0, limit=limit).json["cursor"] for limit in (5, 50))
+    server.kill()
+    flip(busy_log(server), 3 * 4096 + 200)
+    server.environment = {"MILLRACE_TRUNCATE_DAMAGED": "true"}
+    server.start()
+    server.append_lines("s0", list(range(100)), shard=0)
+    rejected = server.read("s0", 0, cursor=lost)
+    assert (rejected.status, rejected.json["code"]) == (416, "beyond_tail")
+    resumed = server.read("s0", 0, cursor=rejected.json["cursor"]).json["records"]
+    assert [record["value"] for record in resumed] == list(range(100))
+    assert server.read("s0", 0, cursor=intact).json["records"][0]["offset"] == "5"
+
+
 def test_without_its_catalog_a_store_is_refused_and_kept(settled):
     for path in data(settled).glob("catalog.db*"):
         path.unlink()
