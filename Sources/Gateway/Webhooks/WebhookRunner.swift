@@ -273,7 +273,8 @@ package final class WebhookRunner {
     var attempt = attempt
     attempt.epoch = services.engine.epoch.rawValue
     attempt = log.add(attempt)
-    if attempt.status == .failed { lastFailure = attempt }
+    // A test event has no records. Its outcome does not affect the webhook's health, even if it is resent.
+    if attempt.status == .failed, !attempt.records.isEmpty { lastFailure = attempt }
     var stored = attempt
     if let erasedAt, attempt.startedAt <= erasedAt, erasedAt <= services.clock.now {
       stored.eraseAnswer()

@@ -311,6 +311,14 @@ def test_a_test_says_what_came_back(hook):
     assert seen["status"] == "failed" and "http_status" not in seen and seen["error"]
 
 
+def test_a_failed_test_event_does_not_affect_the_webhooks_health(hook):
+    one = hook(lambda post: (500, {}, b""))
+    attempt = one.post(":test")
+    assert one.post(f"/attempts/{attempt['id']}:resend")["status"] == "failed"
+    health = one.show()["webhook"]
+    assert health["consecutive_failures"] == 0 and "last_error" not in health
+
+
 def test_an_answer_with_trailers_is_an_answer(hook):
     def trailed(post):
         post.handler.wfile.write(
