@@ -203,6 +203,21 @@ def test_a_cascade_is_sent_or_reported(unsynced, statement):
         assert "cascade" in replica.failure() and "cascade" in replica.check()["message"]
 
 
+def test_a_cascade_through_an_unreadable_table_causes_a_warning(unsynced):
+    if unsynced.execute("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'"):
+        pytest.skip("this server logs cascades")
+    user = unsynced.config["database"]
+    unsynced.execute("CREATE TABLE parent (id int PRIMARY KEY)", "INSERT INTO parent SELECT id FROM item",
+                     "ALTER TABLE item ADD FOREIGN KEY (id) REFERENCES parent (id) ON DELETE CASCADE",
+                     f"CREATE USER {user} IDENTIFIED BY 'xyzzy'", f"GRANT SELECT ON item TO {user}",
+                     f"GRANT REPLICATION CLIENT, REPLICATION SLAVE, LOCK TABLES ON *.* TO {user}")
+    unsynced.config.update(username=user, password="xyzzy")
+    assert "cascade through it" in unsynced.check()["message"]
+    assert "cascade through it" in str(host.run("source-mysql", "read", **unsynced.files()).all("LOG"))
+    unsynced.execute(f"GRANT SELECT ON parent TO {user}")
+    assert "cascade through it" not in unsynced.check()["message"]
+
+
 def test_a_purged_log_is_an_error_even_if_gaps_are_accepted(replica):
     replica.config["on_gap"] = "continue"
     replica.execute("DELETE FROM item WHERE id = 1", "FLUSH BINARY LOGS")

@@ -122,6 +122,7 @@ def test_a_cursor_column_finds_new_rows(server, database):
         third = host.run("source-postgres", "read", state=[second.all("STATE")[-1]], **files)
     assert [record["data"]["id"] for record in first.all("RECORD")] == list(range(12001))
     assert len(first.all("STATE")) == 2
+    assert ["does not detect deletes" in str(run.all("LOG")) for run in (first, second)] == [True, False]
     assert sorted(record["data"]["id"] for record in second.all("RECORD")) == [12000, 12001, 12002]
     assert [record["data"]["id"] for record in third.all("RECORD")] == [12002]
 

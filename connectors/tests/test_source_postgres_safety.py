@@ -93,6 +93,35 @@ def test_an_inheriting_table_is_not_published_with_its_parent(source, replica):
     assert 'ALTER TABLE "public"."child" REPLICA IDENTITY FULL' in warnings(replica.sync())
 
 
+def test_a_table_that_inherits_later_causes_a_warning_in_every_sync_mode(source, replica):
+    source.execute(ITEM)
+    assert "inherit" not in warnings(replica.sync())
+    source.execute("CREATE TABLE child () INHERITS (item)")
+    assert "inherit" in warnings(replica.sync())
+    replica.catalog["streams"][0]["sync_mode"] = "full_refresh"
+    assert "inherit" in warnings(replica.sync())
+
+
+def test_a_following_run_rereads_only_the_tables_with_a_renamed_enum_value(source, replica):
+    source.execute("""
+        CREATE TYPE mood AS ENUM ('sad'); CREATE TYPE size AS ENUM ('small'); CREATE DOMAIN moods AS mood[];
+        CREATE TABLE extended (id int PRIMARY KEY, v size); INSERT INTO extended VALUES (1, 'small');
+        CREATE TABLE nested (id int PRIMARY KEY, v moods); INSERT INTO nested VALUES (1, '{sad}');
+        CREATE TABLE plain (id int PRIMARY KEY, v mood); INSERT INTO plain VALUES (1, 'sad')""")
+    replica.sync()
+    replica.config.update(follow=True, follow_minutes_max=1, on_gap="reread")
+    for stream in replica.catalog["streams"]:
+        stream["millrace"] = {"snapshots": True}
+    with host.start("source-postgres", "read", **replica.files()) as process:
+        messages = map(json.loads, process.stdout)
+        next(message for message in messages if message["type"] == "STATE")
+        source.execute("ALTER TYPE size ADD VALUE 'large'; ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'")
+        records = (message["record"] for message in messages if message["type"] == "RECORD")
+        found = {record["stream"]: record["data"]["v"] for record in (next(records), next(records))}
+        process.kill()
+    assert found == {"nested": ["blue"], "plain": "blue"}
+
+
 def test_later_ddl_that_blocks_writes_is_reported_even_after_a_fallback_to_full_refresh(source, replica):
     source.execute(ITEM)
     replica.sync()

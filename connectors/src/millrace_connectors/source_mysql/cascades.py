@@ -52,7 +52,17 @@ def causes(connection: Connection, table: Table) -> set[Cause]:
     return found
 
 
+def unreadable_parent_warnings(connection: Connection, table: Table, found: set[Cause]) -> list[str]:
+    """Names the tables in `found` whose own foreign keys are unknown."""
+    return [f"{quote(*parent)} is not readable, so changes that cascade through it to {table.title} are not detected."
+            f" Run GRANT SELECT ON {quote(*parent)} for the user."
+            for parent in sorted({(cause.schema, cause.name) for cause in found})
+            if not load_table(connection, *parent)]
+
+
 def warnings(connection: Connection, table: Table) -> list[str]:
-    parents = sorted({quote(cause.schema, cause.name) for cause in causes(connection, table)})
-    return [f"Changes of {parent} can cascade to {table.title}. The server does not log cascades, so each such change"
+    found = causes(connection, table)
+    parents = sorted({quote(cause.schema, cause.name) for cause in found})
+    gaps = [f"Changes of {parent} can cascade to {table.title}. The server does not log cascades, so each such change"
             " causes a gap, after which the whole table must be read again." for parent in parents]
+    return gaps + unreadable_parent_warnings(connection, table, found)

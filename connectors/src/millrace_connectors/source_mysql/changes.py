@@ -113,7 +113,10 @@ class Changes:
             raise ConfigError(" ".join(table.problems))
         self._formats.pop(name, None)
         self._progress.marks.declare(table)
-        for cause in cascades.causes(self._connection, table):
+        causes = cascades.causes(self._connection, table)
+        for warning in cascades.unreadable_parent_warnings(self._connection, table, causes):
+            self._output.warn_once(warning)
+        for cause in causes:
             self._cascades.setdefault(self._name(cause.schema, cause.name), set()).add((name, cause.column))
         return table
 

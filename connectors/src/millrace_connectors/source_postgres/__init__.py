@@ -91,6 +91,9 @@ def check_queried_streams(connection, config: dict, streams: list, state: list, 
     for table in tables:
         problems.reject(problems.row_security_problems(connection, table, allows_filter=True))
         output.warn_once(problems.describe(problems.row_security_problems(connection, table)))
+    if tables:
+        for warning in problems.inheritance_warnings(connection, [table for _, table in streams]):
+            output.warn_once(warning)
     if is_cdc and tables:
         # A host may fall back to full refresh when a captured table loses its replica identity.
         catalog = Catalog(connection, config["replication"]["publication"], [table.oid for table in tables])

@@ -30,6 +30,8 @@ def read_since(connection, table: Table, configured: dict, states: list, sender:
     with connection.transaction():
         connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         if start is None:
+            output.warn_once(f"The cursor method does not detect deletes in {table.title}, or rows that are committed"
+                             f" with a value of {path[0]} below the last one read. Use the method 'cdc' to get them")
             for data, _ in rows(connection, table, [], sql.SQL("{} IS NULL").format(column)):
                 sender.record(table, data)
             where = sql.SQL("{} IS NOT NULL").format(column)

@@ -70,6 +70,15 @@ def describe_unreadable(connection: Connection, schemas: list[str]) -> str:
             f" TO {user}")
 
 
+def inheritance_warnings(connection: Connection, tables: list[Table]) -> list[str]:
+    """Names each of `tables` from which a table inherits that is not among them."""
+    parents = {oid for oid, in connection.execute(
+        "SELECT inhparent FROM pg_inherits WHERE inhparent = ANY(%(oids)s::oid[]) AND inhrelid <> ALL(%(oids)s::oid[])",
+        {"oids": [table.oid for table in tables if not table.is_partitioned]})}
+    return [f"The stream {table.title} does not include the rows of tables that inherit from it. Select those tables as"
+            " separate streams" for table in tables if table.oid in parents]
+
+
 def stream_warnings(catalog: Catalog, table: Table) -> Iterator[str]:
     """The columns that a reader of the stream would expect in its records, but that the WAL omits."""
     definition = catalog.definitions[table.oid]
