@@ -48,8 +48,18 @@ function reset(connector, refresh) {
   });
 }
 
+/**
+ * Returns the replication slot of a PostgreSQL source with change data capture, and otherwise undefined.
+ * @param {Connector} connector
+ */
+function replicationSlot({ type, config }) {
+  const { method = type === "source-postgres" ? "cdc" : "", slot = "millrace" } = config?.replication ?? {};
+  return method === "cdc" ? slot : undefined;
+}
+
 /** @param {Connector} connector @param {string} etag */
 function remove(connector, etag) {
+  const slot = replicationSlot(connector);
   confirmDialog({
     title: "Delete the connector?",
     submitLabel: "Delete",
@@ -57,6 +67,11 @@ function remove(connector, etag) {
     consequences: [
       "It stops, and its configuration, checkpoints and log are deleted permanently.",
       "Records that it has already transferred are not affected.",
+      slot && [
+        "Its replication slot remains. Afterwards, run ",
+        h("code", null, `SELECT pg_drop_replication_slot('${slot}')`),
+        ", or PostgreSQL keeps its log until the disk is full.",
+      ],
     ],
     request: () => ({ method: "DELETE", path: pathOf(connector), headers: { "If-Match": etag } }),
     done() {

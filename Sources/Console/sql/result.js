@@ -130,7 +130,8 @@ export function resultView(statement, signal) {
     state === "truncated" &&
       notice(
         "info",
-        `The result has more than ${plural(rows.length, "row")}, so the console stopped the statement there. Download CSV gets every row.`,
+        `The result has more than ${plural(rows.length, "row")}, so the console stopped the statement there. Download CSV gets every row. `,
+        "Warnings, for example about a misspelled field, appear only when a statement finishes. Add a LIMIT to see them.",
       ),
     state === "complete" && resultChart(statement),
     rows.length > 0

@@ -69,6 +69,8 @@ def test_postgres_is_captured_followed_and_extended(millrace, postgres, tmp_path
     assert [route["stream"] for route in millrace.connector(database)["streams"]] == ["orders", "old_orders"]
     cli.run("connectors", "pause", database)
     assert "is paused" in cli.run("capture", url, "old.orders", code=1).error
+    deleted = cli.run("connectors", "delete", database, "--yes")
+    assert f"pg_drop_replication_slot('millrace_{database}')" in deleted.error
 
 
 def test_mariadb_is_captured_only_if_every_check_passes(millrace, mysql, tmp_path):

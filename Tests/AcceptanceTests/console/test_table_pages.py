@@ -57,3 +57,7 @@ def test_a_database_is_captured_and_its_table_is_followed(console, server, postg
     console.click("Save")
     console.see("The table began after records had been trimmed or lost")
     console.screenshot("table-incomplete")
+
+    console.open(server, f"/console/connectors/{database}")
+    console.choose("Delete")
+    console.see(f"pg_drop_replication_slot('millrace_{database}')")

@@ -207,7 +207,7 @@ struct CaptureSource {
     }
   }
 
-  private static func slot(in config: JSONValue) -> String {
+  static func slot(in config: JSONValue) -> String {
     config.at("replication.slot")?.asString ?? "millrace"
   }
 
