@@ -330,6 +330,22 @@ const EVENT_LENGTH_MAX = 256 << 20;
 const NOT_SENT = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 const isBrowser = "document" in globalThis || "WorkerGlobalScope" in globalThis;
 
+/**
+ * The callbacks share one listener, because Node.js warns about more than ten.
+ * @type {Set<() => void> | undefined}
+ */
+let exitCallbacks;
+
+/**
+ * Calls `callback` if Node.js exits before the returned function is called. Does nothing in a browser.
+ * @param {() => void} callback
+ */
+function onProcessExit(callback) {
+  if (!exitCallbacks) Reflect.get(globalThis, "process")?.on?.("exit", () => exitCallbacks?.forEach(call => call()));
+  (exitCallbacks ??= new Set()).add(callback);
+  return () => exitCallbacks?.delete(callback);
+}
+
 /** One attempt of a request. It must be closed. */
 class Exchange {
   #controller = new AbortController();
@@ -943,6 +959,12 @@ export class Producer {
 
   async #sendAll() {
     this.#isSending = true;
+    const unwatch = onProcessExit(() => {
+      const count = this.#counts.accepted - this.#counts.finished;
+      if (count === 0) return;
+      const records = count === 1 ? "1 record" : `${count} records`;
+      this.#transport.warn(`The process exits, so ${records} for ${this.#path} may be lost. Await close() first.`);
+    });
     const { batchRecords, batchBytes, lingerMs, giveUpAfterMs } = this.#options;
     while (this.#queue.length) {
       const delayMs = this.#queue[0].acceptedAt + Math.min(lingerMs, giveUpAfterMs / 2) - now();
@@ -963,6 +985,7 @@ export class Producer {
       this.#queuedBytes = 0;
       this.#finish(this.#queue.splice(0), problem({ ...error.document, applied: "no" }));
     }
+    unwatch();
     this.#isSending = false;
   }
 

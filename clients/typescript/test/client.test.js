@@ -1,6 +1,7 @@
 // Tests the client in Node.js, against the server that MILLRACE_URL and MILLRACE_TOKEN name. test_typescript_client.py
 // starts that server and runs this file.
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { connect, createServer as createTcpServer } from "node:net";
@@ -414,4 +415,20 @@ test("a live view follows a table, and passes on its warnings", async t => {
   await admin.append(table, { _ab_cdc_deleted_at: "2026-01-01T00:00:00Z" }, { key: "a" });
   await eventually(() => assert.equal(copy.getSnapshot().rows.size, 0));
   assert.equal(warnings.filter(text => text.includes("had been trimmed")).length, 1);
+});
+
+test("a process that exits with buffered records warns about them", async () => {
+  const stream = await newStream();
+  const errorOutput = ending => new Promise(resolve => {
+    const program = `
+      import { Client } from "${new URL("../millrace.js", import.meta.url)}";
+      const producer = new Client("${url}", { token: process.env.MILLRACE_TOKEN }).producer("${stream}");
+      await producer.append(1);
+      ${ending}`;
+    execFile(process.execPath, ["--input-type=module", "-e", program], (...results) => resolve(results[2]));
+  });
+  const endings = ["process.exit()", "await producer.close(); process.exit()"];
+  const [exited, closed] = await Promise.all(endings.map(errorOutput));
+  assert.match(exited, /1 record for .* may be lost/);
+  assert.doesNotMatch(closed, /lost|Error/);
 });
