@@ -173,12 +173,12 @@ class AsyncClient:
                 await self.close_stream(stream)
             return Appended(0, ())
         with span(self._tracing, "send", stream, len(records)):
-            answer = await self._transport.call(
+            response = await self._transport.call(
                 "POST", f"/v1/streams/{name(stream)}/records{query}", body=envelope(records), headers={
                     **({"Stream-Closed": "true"} if close else {}),
                     "Content-Type": "application/vnd.millrace.records+json",
                     "Idempotency-Key": idempotency_key or uuid.uuid4().hex})
-        return Appended.read(json.loads(answer.body))
+        return Appended.read(json.loads(response.body))
 
     def new_producer(
         self, stream: str, *, producer_id: str | None = None, epoch: int | None = None,
@@ -271,12 +271,12 @@ class AsyncClient:
         """Returns the last record with `key`, or None. Pass `shard` if it was appended to a chosen shard."""
         query = "" if shard is None else f"?shard={shard}"
         try:
-            answer = await self._transport.call("GET", f"/v1/streams/{name(stream)}/keys/{name(key)}{query}")
+            response = await self._transport.call("GET", f"/v1/streams/{name(stream)}/keys/{name(key)}{query}")
         except NotFound as problem:
             if problem.code != "record_not_found":
                 raise
             return None
-        return Record(decode_page(b'{"records":[%b]}' % answer.body, self._transport.loads, "records")["records"][0])
+        return Record(decode_page(b'{"records":[%b]}' % response.body, self._transport.loads, "records")["records"][0])
 
     # SQL
 
@@ -622,10 +622,10 @@ class AsyncClient:
         idempotent. The client then does not retry it if the outcome of an attempt is unknown.
         """
         body = json.dumps(document).encode() if document is not None else None
-        answer = await self._transport.call(
+        response = await self._transport.call(
             method, path, body=body, headers={"Content-Type": "application/json"} if body else None,
             is_repeatable=not once)
-        found = self._transport.loads(answer.body) if answer.body else {}
+        found = self._transport.loads(response.body) if response.body else {}
         return found if isinstance(found, dict) else {"items": found}
 
     async def _put(self, kind: str, one: str, settings: Mapping[str, Any]) -> dict[str, Any]:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from .telemetry import Tracing
-    from .transport import Answer, Transport
+    from .transport import Response, Transport
 
 logger = logging.getLogger("millrace")
 
@@ -294,8 +294,8 @@ class Consumer:
         body: dict[str, Any] = {"wait": f"{WAIT}s"}
         if self._name is not None:
             body["consumer"] = self._name
-        answer = await self._transport.call("GET", self._path, retry_for=math.inf, is_background=True)
-        settings = json.loads(answer.body)
+        response = await self._transport.call("GET", self._path, retry_for=math.inf, is_background=True)
+        settings = json.loads(response.body)
         for clause, text in self._required_filter.items():
             if text is not None and settings.get(clause) != text:
                 raise errors.FilterMismatch(
@@ -313,10 +313,10 @@ class Consumer:
                 self._adapt(time.monotonic() - taken)
             body["max_messages"] = self._prefetch - len(self._held)
             asked = time.monotonic()
-            answer = await self._transport.call(
+            response = await self._transport.call(
                 "POST", f"{self._path}:pull", body=json.dumps(body).encode(),
                 headers={"Content-Type": "application/json"}, wait=WAIT, retry_for=math.inf, is_background=True)
-            self._take(answer)
+            self._take(response)
             taken = time.monotonic()
             if not self._ready and time.monotonic() - asked < 0.1:
                 await asyncio.sleep(0.1)  # The server is shutting down.
@@ -328,18 +328,18 @@ class Consumer:
         elif self._adapts and seconds > SLOW:
             self._prefetch = max(self._prefetch // 2, 2 * self._parallel)
 
-    def _take(self, answer: Answer) -> None:
-        page = decode_page(answer.body, self._transport.loads, "messages")
+    def _take(self, response: Response) -> None:
+        page = decode_page(response.body, self._transport.loads, "messages")
         documents = page["messages"]
         if not documents:
             if page.get("closed"):
                 self.stop()
             return
         now = time.monotonic()
-        if "deadline" in documents[0] and "Date" in answer.headers:
+        if "deadline" in documents[0] and "Date" in response.headers:
             # Uses only the server's clock. The Date header has a resolution of one second.
             end = datetime.datetime.fromisoformat(documents[0]["deadline"].replace("Z", "+00:00"))
-            self._span = max(1.0, (end - email.utils.parsedate_to_datetime(answer.headers["Date"])).total_seconds())
+            self._span = max(1.0, (end - email.utils.parsedate_to_datetime(response.headers["Date"])).total_seconds())
         end_here = now + max(self._span - 1, 0.1)
         messages = [Message(self, document, end_here, now + self._keep_for) for document in documents]
         with self._lock:
@@ -432,11 +432,11 @@ class Consumer:
                 settlement = self._unsent.popleft()
             document = {verb: several for verb, several in settlement.parts.items() if several}
             try:
-                answer = await self._transport.call(
+                response = await self._transport.call(
                     "POST", f"{self._path}:ack", body=json.dumps(document).encode(),
                     headers={"Content-Type": "application/json"}, is_background=True)
-                results = json.loads(answer.body)["results"]
-                if answer.had_doubt:
+                results = json.loads(response.body)["results"]
+                if response.maybe_applied:
                     # A retry reports `stale` for messages that an earlier attempt may have settled.
                     logger.debug("%s: a response was lost, so an earlier result is unknown", self.subscription)
                 settlement.finish(results)

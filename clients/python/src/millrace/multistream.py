@@ -48,10 +48,10 @@ async def events(
     while True:
         # The first response has at most one event, so that every event has a cursor to resume from.
         start = {"from": from_, "max_bytes": 1} if cursor is None else {"cursor": cursor, "wait": f"{WAIT}s"}
-        answer = await transport.call(
+        response = await transport.call(
             "GET", f"/v1/records?{urllib.parse.urlencode({**selected, **start})}", wait=WAIT, retry_for=math.inf,
             is_background=True)
-        page = decode_page(answer.body, transport.loads, "events")
+        page = decode_page(response.body, transport.loads, "events")
         for number, event in enumerate(page["events"], 1):
             resume = page["cursor"] if cursor is None or number == len(page["events"]) else cursor
             record = Record(event) if event["event"] == "record" else None

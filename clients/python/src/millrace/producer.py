@@ -426,10 +426,10 @@ class Producer:
                 body = compressor.compress(body) + compressor.flush()
                 headers["Content-Encoding"] = "gzip"
             with span(self._tracing, "send", self.stream, len(batch.deliveries)):
-                answer = await self._transport.call(
+                response = await self._transport.call(
                     "POST", self._path, body=body, headers=headers, is_background=True,
                     retry_for=max(0, self._deadline(batch) - time.monotonic()))
-            return Appended.read(json.loads(answer.body))
+            return Appended.read(json.loads(response.body))
         except errors.MillraceError as error:
             if batch.was_interrupted and error.applied == "no":
                 error.applied = "maybe"

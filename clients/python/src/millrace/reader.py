@@ -151,7 +151,7 @@ class Reader:
         if waits:
             query["wait"] = f"{WAIT}s"
         try:
-            answer = await self._transport.call(
+            response = await self._transport.call(
                 "GET", f"{self._path}?{urllib.parse.urlencode(query)}", wait=WAIT if waits else 0,
                 # A reader that follows a stream keeps retrying during outages.
                 retry_for=math.inf if self._follow else None, is_background=self._follow)
@@ -164,7 +164,7 @@ class Reader:
             return
         if self._page is not current_page:
             return  # Another task fetched the same page first.
-        page = decode_page(answer.body, self._transport.loads, "records")
+        page = decode_page(response.body, self._transport.loads, "records")
         self._report(page)
         self._place, self._page, self._index = place, page["records"], 0
         self._after, self._is_up_to_date = page["cursor"], page["up_to_date"]

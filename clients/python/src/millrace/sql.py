@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from typing import Union
 
     from .records import Dumps, Loads
-    from .transport import Answer, Transport
+    from .transport import Response, Transport
 
     Parameters = Union[Mapping[str, Any], Sequence[Any]]
 
@@ -70,7 +70,7 @@ class Statement:
             raise TypeError(f"params must be a dict (for :name) or a list (for ?), not {type(params).__name__}")
         self._transport, self._body, self._timeout = transport, _json(document, dumps), timeout
 
-    async def send(self, *, is_streamed: bool) -> Answer:
+    async def send(self, *, is_streamed: bool) -> Response:
         return await self._transport.call(
             "POST", f"/v1/sql?format={'events' if is_streamed else 'json'}", body=self._body,
             headers={"Content-Type": "application/json"}, timeout=self._timeout, is_streamed=is_streamed)
@@ -155,7 +155,7 @@ class SQLRows:
 
     async def _next_event(self) -> bytes:
         if self._response is None:
-            self._response = (await self._statement.send(is_streamed=True)).response
+            self._response = (await self._statement.send(is_streamed=True)).stream
             assert self._response is not None
             weakref.finalize(self, _abandon, self._response, asyncio.get_running_loop(), os.getpid()).atexit = False
         while True:

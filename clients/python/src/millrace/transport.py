@@ -45,13 +45,13 @@ _inherited: list[aiohttp.ClientSession] = []
 """Sessions inherited through a fork. Closing them would write to the parent's connections."""
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     status: int
     headers: Mapping[str, str]
     body: bytes
-    had_doubt: bool
+    maybe_applied: bool
     """Whether an earlier attempt may have taken effect."""
-    response: aiohttp.ClientResponse | None = None
+    stream: aiohttp.ClientResponse | None = None
     """The open response of a streamed request, whose body the caller must read or close."""
 
 
@@ -165,7 +165,7 @@ class Transport:
         self, method: str, path: str, *, body: bytes | None = None, headers: Mapping[str, str] | None = None,
         is_repeatable: bool = True, wait: float = 0, timeout: float | None = None,
         retry_for: float | None = None, is_background: bool = False, is_streamed: bool = False,
-    ) -> Answer:
+    ) -> Response:
         """Returns a response with a status below 400, or raises. Retryable failures are retried for `retry_for`.
 
         `is_repeatable` means that the request is idempotent. `wait` is the duration of a long poll, in seconds.
@@ -175,7 +175,7 @@ class Transport:
         began = time.monotonic()
         end = began + (self.retry_for if retry_for is None else retry_for)
         timeout = self.timeout if timeout is None else timeout
-        pause, had_doubt = PAUSE_FIRST, False
+        pause, maybe_applied = PAUSE_FIRST, False
         token_failing_since = math.inf
         while True:
             place = self._current
@@ -188,7 +188,7 @@ class Transport:
                 response, content = await self._try(
                     method, url + path, body, headers, timeout + wait, token, is_streamed)
             except errors.MillraceError as error:
-                error.applied = "maybe" if had_doubt else "no"
+                error.applied = "maybe" if maybe_applied else "no"
                 raise
             except _TokenFunctionFailed as failed:
                 cause = failed.error
@@ -196,7 +196,7 @@ class Transport:
                 if isinstance(cause, Exception) and not (is_background or is_transient):
                     raise cause from None
                 # The exception's text may contain a secret.
-                text, applied = f"the token function raised {type(cause).__name__}", "maybe" if had_doubt else "no"
+                text, applied = f"the token function raised {type(cause).__name__}", "maybe" if maybe_applied else "no"
                 failure = errors.Unreachable(text, applied) if is_transient else errors.TokenError(text)
                 failure.__cause__, failure.applied = cause, applied
                 token_failing_since = min(token_failing_since, time.monotonic())
@@ -208,8 +208,8 @@ class Transport:
                     "To trust its CA, pass an ssl_context that contains the CA certificate.", "no") from error
             except (OSError, aiohttp.ClientError, asyncio.TimeoutError) as error:
                 is_new = isinstance(error, (aiohttp.ClientConnectorError, _CONNECT_TIMEOUT))
-                had_doubt = had_doubt or not is_new
-                applied = "maybe" if had_doubt and method != "GET" else "no"
+                maybe_applied = maybe_applied or not is_new
+                applied = "maybe" if maybe_applied and method != "GET" else "no"
                 failure = errors.Unreachable(f"{url}: {reason(error)}; {method} {path.partition('?')[0]}", applied)
                 failure.__cause__ = error
                 may_repeat, goes_elsewhere = is_repeatable or is_new, True
@@ -217,16 +217,16 @@ class Transport:
                 status, found = response.status, response.headers
                 if status < 300:
                     self._note_answer(url)
-                    return Answer(status, found, content, had_doubt, response if is_streamed else None)
+                    return Response(status, found, content, maybe_applied, response if is_streamed else None)
                 after = seconds(found.get("Retry-After"))
-                refused = errors.problem(document(status, found, content), after)
-                had_doubt = had_doubt or refused.applied == "maybe"
-                if had_doubt and refused.applied == "no":
-                    refused.applied = "maybe"  # An earlier attempt may have been applied.
-                if not (refused.retryable or status == 401 and after is not None):
-                    raise refused
-                failure = refused
-                may_repeat = is_repeatable or refused.applied == "no"
+                rejection = errors.problem(document(status, found, content), after)
+                maybe_applied = maybe_applied or rejection.applied == "maybe"
+                if maybe_applied and rejection.applied == "no":
+                    rejection.applied = "maybe"  # An earlier attempt may have been applied.
+                if not (rejection.retryable or status == 401 and after is not None):
+                    raise rejection
+                failure = rejection
+                may_repeat = is_repeatable or rejection.applied == "no"
                 goes_elsewhere = status in ELSEWHERE
             now = time.monotonic()
             rest = max(pause * random.uniform(0.5, 1), after or 0)

@@ -166,13 +166,13 @@ async def follow(transport: Transport, view: str, path: str, cursor: str | None,
 
 async def lines(transport: Transport, path: str, retry_for: float | None) -> AsyncIterator[dict[str, Any]]:
     """Yields the complete lines of a live response, and `{"end": {}}` if it ends without breaking."""
-    answer = await transport.call("GET", path, timeout=SILENCE_SECONDS_MAX, retry_for=retry_for, is_streamed=True)
-    assert answer.response is not None
+    response = await transport.call("GET", path, timeout=SILENCE_SECONDS_MAX, retry_for=retry_for, is_streamed=True)
+    assert response.stream is not None
     rest = bytearray()
     try:
         while True:
             try:
-                data = await answer.response.content.readany()
+                data = await response.stream.content.readany()
             except (OSError, aiohttp.ClientError, asyncio.TimeoutError):
                 return
             if not data:
@@ -184,7 +184,7 @@ async def lines(transport: Transport, path: str, retry_for: float | None) -> Asy
                 for line in filter(None, complete):
                     yield transport.loads(bytes(line))
     finally:
-        answer.response.close()
+        response.stream.close()
 
 
 async def follow_filtered(
