@@ -171,13 +171,13 @@ final class ShardLocator {
     guard context.relocations.isEnabled else {
       return original.create(reply: executor.confine(reply))
     }
-    FormerLogs(shard, context).find(
-      in: [],
-      reply: onLocalSuccess(else: reply) { [self] (found: FormerLogs.Found) in
-        guard let copy = found.places.first(where: { $0.log.number > 0 }) else {
+    context.relocations.listing.copies(
+      context,
+      reply: onLocalSuccess(else: reply) { [self] (copies: CopyListing.Copies) in
+        guard let copy = copies[shard] else {
           return original.create(reply: executor.confine(reply))
         }
-        let name = ShardLogNames(copy.log).log.text
+        let name = ShardLogNames(copy).log.text
         reply(.failure(.undecided("the entry for its copy \(name) is missing from the log moved")))
       })
   }

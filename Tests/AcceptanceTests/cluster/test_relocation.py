@@ -178,6 +178,22 @@ def erase_in(cluster: Any, streams: list[ErasedStream]) -> None:
         stream.check()
 
 
+def test_the_log_made_repeats_the_pools_of_a_shard_without_a_committed_copy() -> None:
+    with new_cluster(*AT_ONCE, *SMALL_POOLS) as cluster:
+        client = NodeClient(cluster.start()["n1"])
+        erase_in(cluster, [ErasedStream(client, "first")])
+        stream = ErasedStream(client)
+        stream.append("bob")
+        stream.wait_done(stream.erase("ada"))
+        shard = stream.call("GET", "")["incarnation"]
+        entry, spare = (
+            nats(cluster, f"MSG.GET.{PREFIX}{log}", last_by_subj=f"millrace.demo.{subject}.{shard}")["message"]["data"]
+            for log, subject in [("moved", "moved"), ("made", "made.moved")])
+        assert spare == entry
+        nats(cluster, f"DELETE.{PREFIX}moved")
+        erase_in(cluster, [stream])
+
+
 def test_the_logs_moved_and_made_are_rebuilt_from_each_other(tmp_path: pathlib.Path) -> None:
     with new_cluster(*AT_ONCE, *SMALL_POOLS) as cluster:
         [node] = cluster.start().nodes

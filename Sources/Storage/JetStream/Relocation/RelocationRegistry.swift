@@ -7,8 +7,8 @@ import Wire
 ///
 /// The log is not compacted by NATS, because a backup must still find the entries that its cut had.
 ///
-/// Each relocation is repeated in the log `made`, so that either log can be rebuilt from the other. The shards' logs
-/// cannot serve for that, because an abandoned copy looks like a committed one.
+/// Relocations and pools are repeated in the log `made`, so that either log can be rebuilt from the other. The shards'
+/// logs cannot serve for that, because an abandoned copy looks like a committed one.
 struct RelocationRegistry {
   struct Entry: Sendable {
     /// The sequence number of the entry's message, or 0 if there is none.
@@ -23,14 +23,16 @@ struct RelocationRegistry {
     var needsRepair = false
     /// The sequence number of the spare entry in `made` and the number of its log, or zeros.
     fileprivate var spare: (revision: UInt64, number: UInt64) = (0, 0)
+    fileprivate var sparePools: Set<PoolID> = []
 
     fileprivate var number: UInt64 { relocation?.log.number ?? 0 }
 
     fileprivate mutating func merge(spare other: Entry) {
       (spare, needsRepair) = ((other.revision, other.number), other.number != number)
-      guard other.number > number else { return }
-      (relocation, epoch) = (other.relocation, max(epoch, other.epoch))
+      (sparePools, epoch) = (Set(other.pools), max(epoch, other.epoch))
+      // An abandoned copy adds a pool without changing the number.
       for pool in other.pools { add(pool) }
+      if other.number > number { relocation = other.relocation }
     }
 
     mutating func add(_ pool: PoolID?) {
@@ -111,7 +113,9 @@ struct RelocationRegistry {
               context.logs.purge(Self.log, subject: subject, below: revision, on: executor) { _ in }
             }
             entry.revision = revision
-            guard entry.number > found.spare.number else { return reply(.success(entry)) }
+            guard entry.number > found.spare.number || Set(entry.pools) != found.sparePools else {
+              return reply(.success(entry))
+            }
             append(
               text, to: Self.spareSubject(shard), of: Self.spareLog, after: found.spare.revision,
               run: run

@@ -7,6 +7,7 @@ import Wire
 final class Relocations: Sendable {
   private let current = Mutex(RelocationPolicy(isEnabled: false))
   private let isTurnTaken = Atomic(false)
+  let listing = CopyListing()
 
   var policy: RelocationPolicy { current.withLock { $0 } }
   var isEnabled: Bool { policy.isEnabled() }
