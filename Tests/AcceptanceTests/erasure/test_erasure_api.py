@@ -135,6 +135,8 @@ def test_the_command_erases_and_waits(fresh, tmp_path):
     result = cli.run("streams", "erase", "s", "--key-file", "-", "--wait", "--json", given="\ufeffa\r\nb\r\n")
     first = json.loads(result.output)["erasure"]
     assert (first["state"], first["waiting_for"], values(server, "s")) == ("done", [], ["c", "d"])
+    for key, is_missing in [("c", False), ("typo", True)]:
+        assert ("Check the spelling" in cli.run("streams", "erase", "s", "--key", key).error) == is_missing
     for number in range(32):
         erase(server, "s", {"key": str(number)})
     listed = json.loads(cli.run("streams", "erasures", "s", "--wait", "--json").output)["items"]

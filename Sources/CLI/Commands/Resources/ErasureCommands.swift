@@ -48,6 +48,12 @@ struct StreamsErase: ClientCommand {
       let preview = try send(keys, isDryRun: true, client)
       if !response.json { writePlan(of: preview) }
       try confirmation.confirm("Permanently erase \(records(in: preview)) with \(subject)?")
+    } else if !response.json, let preview = try? send(keys, isDryRun: true, client),
+      preview["records"]?.asCount == 0, preview["records_complete"] == true
+    {
+      Messages.warning(
+        "no record of stream \"\(name)\" matches. Check the spelling of the keys, unless their "
+          + "records were already trimmed or erased.")
     }
     let result = try send(keys, isDryRun: false, client)
     let erasure = result["erasure"] ?? .null
