@@ -31,6 +31,23 @@ def leave_free(server, size):
 
 
 @pytest.mark.parametrize("small_disk", [TMPFS], indirect=True)
+def test_a_cascade_does_not_wait_for_its_views_on_a_full_disk(server):
+    server.create("v0")
+    server.create("probe")
+    append(server, "v0", [{"user": "ada"}, {"user": "bob"}], key="user")
+    for number in range(4):
+        create(server, "views", f"v{number + 1}", f"SELECT count(*) AS n FROM v{number} GROUP BY _key")
+        query_api.rows(server, f"v{number + 1}")
+    until(lambda: leave_free(server, 0) or server.append("probe", {}).status == 507)
+    body = {"key": "ada", "cascade": True}
+    response = server.request("POST", "/v1/streams/v0:erase", body, timeout=20)
+    assert response.status == 503 and "the disk is full" in response.json["detail"], response
+    (server.directory / "filler").unlink()
+    until(lambda: server.request("POST", "/v1/streams/v0:erase", body).status == 200)
+    assert list(query_api.rows(server, "v4")) == ["bob"]
+
+
+@pytest.mark.parametrize("small_disk", [TMPFS], indirect=True)
 @pytest.mark.parametrize("free", [100 * MIB, 0])
 def test_a_view_serves_its_rows_on_a_full_disk_and_catches_up_afterwards(server, free):
     server.create("orders")

@@ -150,10 +150,13 @@ extension Queries {
     guard let query = current(query) else { return reply(.failure(.notFound)) }
     guard let entry = query.spec.erasures.pending.first(where: { $0.id == id }), !entry.isApplied
     else { return reply(.success(id)) }
-    guard services.clock.monotonic < deadline, !engine.hasStopped else {
+    // A single server with a full disk cannot commit the step. A cascade would wait once for each of its streams.
+    let outage = engine.isClustered ? nil : engine.unready
+    guard services.clock.monotonic < deadline, !engine.hasStopped, outage == nil else {
+      let cause = outage.map { ", because \($0)" } ?? ". \(waitingFor(entry, in: query).dropLast())"
       let reason =
         "the erasure is stored, but the \(query.kind.rawValue) \"\(query.name)\" has not applied "
-        + "it yet. \(waitingFor(entry, in: query).dropLast())"
+        + "it yet\(cause)"
       return reply(.failure(.failed(reason, applied: .maybe)))
     }
     executor.schedule(after: Self.erasurePolls.delay(afterFailures: polls)) { [self] in
