@@ -2096,7 +2096,8 @@ paths:
       description: |
         The erasure is `done` once its bytes have left the state, the journal and the stream of the view. Any ID before
         the last 32 completed ones is reported as `done`, with a `warning` and without times and `key_count`. An ID from
-        more than a minute before the view's creation gets a 404.
+        more than a minute before the view's creation gets a 404. If the view is deleted, its unfinished and recent erasures
+        stay available for `erasure-list-age`, with `stream_deleted`. The unfinished ones are then `incomplete`.
       responses:
         "200":
           description: The erasure.
@@ -5819,7 +5820,7 @@ components:
         state:
           description: >-
             The records are unreadable in every state. `done` means that their bytes are removed too, unless
-            `warning` says otherwise. `incomplete` is final, and means that a stream was deleted before its removal was
+            `warning` says otherwise. `incomplete` is final, and means that a stream or another part of the cascade was deleted before its removal was
             confirmed, or before the cascade had reached every resource. `warning` and `waiting_for` say what can remain.
           anyOf: [{ enum: [removing, done, incomplete] }, { type: string }]
         stream_deleted: { description: Present if the stream has been deleted or has expired., type: boolean }
@@ -5835,7 +5836,7 @@ components:
         warning:
           description: |
             Present if bytes can remain, because some node of a cluster is down or runs an earlier version,
-            a stream was deleted before its records were removed, or a view read the stream before it was rebuilt.
+            a resource was deleted before its records were removed, or a view read the stream before it was rebuilt.
             Also present if the ID is no longer listed.
           type: string
         readers_behind:

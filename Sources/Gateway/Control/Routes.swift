@@ -160,7 +160,7 @@ enum Routes {
       "POST", "/v1/views/{view}:erase", "eraseRow", async: RowErasureHandlers.erase,
       [.hasDryRun, .refreshesCatalog], on: .view, needs: .eraseStreams),
     Route(
-      "GET", "/v1/views/{view}/erasures/{erasure}", "getViewErasure", RowErasureHandlers.get,
+      "GET", "/v1/views/{view}/erasures/{erasure}", "getViewErasure", async: RowErasureHandlers.get,
       .refreshesCatalog, on: .view, needs: .inspectErasures),
     Route(
       "GET", "/v1/views/{view}/rows", "listRows", listRows,

@@ -109,3 +109,22 @@ def test_the_erasure_of_a_stream_that_another_node_deleted_reaches_the_bucket(bu
             until(lambda: stream.status(erasure)["state"] != "removing", "the records are removed")
             assert not stream.traces(bucket.decompressed("/shards/").items())
         assert len(bucket.names("/shards/")) == 2 and len(bucket.names("/claim")) == 1
+
+
+def test_every_node_reports_the_parts_that_another_node_has_deleted() -> None:
+    with new_cluster(nodes=3) as cluster:
+        cluster.start()
+        until(lambda: is_whole(cluster), "all nodes serve")
+        first, *others = map(NodeClient, cluster.nodes)
+        stream = ErasedStream(first)
+        stream.append("ada")
+        assert first.request("PUT", "/v1/subscriptions/worker", {"stream": stream.name}).status == 201
+        erasure = stream.call("POST", ":erase", {"key": "ada", "cascade": True})["erasure"]["id"]
+        path = f"{stream.path}/erasures/{erasure}"
+        # Only this node loads the history before the deletions.
+        assert "warning" not in others[0].get(path).json
+        for deleted, state in [("/v1/subscriptions/worker", "removing"), (stream.path, "incomplete")]:
+            assert first.request("DELETE", deleted).status == 204
+            for node in (*others, first):
+                status = node.get(path).json
+                assert status["state"] == state and "subscription was deleted" in status["warning"]

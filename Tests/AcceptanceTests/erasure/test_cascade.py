@@ -3,7 +3,9 @@
 import base64
 import contextlib
 import json
+import os
 import shutil
+import signal
 import sqlite3
 
 import pytest
@@ -248,6 +250,44 @@ def test_only_the_destinations_that_can_delete_the_row_receive_the_delete(pipeli
     until(lambda: select(tmp_path / "history", "t") == ["ada", "ada", "bob", "bob", "eve", "zoe"])
     until(lambda: select(tmp_path / "notes", "t") == [*NAMES, "zoe"])
     assert keys(server, "dead") == ["bob"]
+
+
+def test_a_rejected_cascade_appends_no_delete(pipeline, tmp_path):
+    server = pipeline
+    server.stop()
+    server.arguments += ["--erase-interval", "1h"]
+    server.start().connect(
+        "copy", "destination-sqlite", {"path": str(tmp_path / "copy")}, stream="s", target="t", mode="append_dedup",
+        primary_key=[["id"]])
+    append(server, "s", map(person, NAMES), key="id")
+    # The stream reaches its limit of pending keys.
+    for part in range(10):
+        body = {"keys": [f"{part}-{number}" for number in range(1000)]}
+        assert server.request("POST", "/v1/streams/s:erase", body).status == 200
+    assert send(server, "s").json["code"] == "catalog_full" and keys(server, "s") == NAMES
+
+
+def test_a_destination_that_rejects_a_trimmed_record_after_the_cascade_does_not_store_it_again(pipeline, tmp_path):
+    server = pipeline
+    server.create("dead")
+    server.connect(
+        "copy", "destination-sqlite", {"path": str(tmp_path / "copy")}, stream="s", target="t", mode="append_dedup",
+        primary_key=[["city"]], dead_letter={"stream": "dead"})
+    append(server, "s", [person("bob")], key="id")
+    until(lambda: select(tmp_path / "copy", "t") == ["bob"])
+    [destination] = server.programs("destination-sqlite")
+    os.kill(destination, signal.SIGSTOP)
+    try:
+        append(server, "s", [{"id": "ada", "note": "note-of-ada"}], key="id")
+        until(lambda: server.connector("copy"), accept=lambda status: int(status["records"]) == 2)
+        assert server.request("POST", "/v1/streams/s:trim", {"before": "tail"}).status == 200
+        result = cascade(server, "s")
+    finally:
+        os.kill(destination, signal.SIGCONT)
+    [letter] = until(lambda: server.read_all("dead"))
+    assert (letter["value"], letter["headers"]["millrace-reason"]) == (None, "erased")
+    wait_done(server, "s", result)
+    assert files_with(server, "note-of-ada") == []
 
 
 def test_forks_and_cycles_are_followed_and_untraced_copies_are_named(fresh, tmp_path):

@@ -1,14 +1,17 @@
-"""The status of an erasure outlives its stream."""
+"""The status of an erasure outlives its stream, and reports the parts that were deleted."""
 
 import datetime
 
 import pytest
 
+from support.backups import take
 from support.cli import Cli
 from support.consumers import subscribe
+from support.data_files import data, tool
 from support.erased_stream import AT_ONCE, ErasedStream
 from support.monitoring import conforming
 from support.polling import until
+from support.query_api import create, wait_for
 
 
 def delete(stream):
@@ -19,6 +22,14 @@ def expire(stream):
     soon = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=2)
     stream.call("PATCH", "", {"expires_at": soon.strftime("%Y-%m-%dT%H:%M:%SZ")})
     until(lambda: stream.server.get(stream.path).status == 404)
+
+
+def cascade(stream):
+    return stream.call("POST", ":erase", {"key": "ada", "cascade": True})["erasure"]["id"]
+
+
+def final_status(stream, erasure):
+    return until(lambda: stream.status(erasure), accept=lambda status: status["state"] != "removing")
 
 
 def with_dead_letters(server):
@@ -81,3 +92,56 @@ def test_a_cascade_reports_a_deleted_part_and_that_it_can_no_longer_be_repeated(
     delete(people)
     status = people.status(second)
     assert status["state"] == "incomplete" and "erase the keys in each" in status["waiting_for"][0]
+
+
+@pytest.mark.parametrize("is_replayed", [False, True])
+@pytest.mark.parametrize("part", ["streams/dead?force=true", "subscriptions/worker", "queries/copy", "views/total"])
+def test_a_cascade_is_incomplete_if_any_unfinished_part_is_deleted(fresh, tmp_path, part, is_replayed):
+    server = fresh().start()
+    people, _ = with_dead_letters(server)
+    create(server, "queries", "copy", "SELECT _key AS k FROM people", into="out")
+    create(server, "views", "total", "SELECT count(*) AS n FROM people")
+    take(server, tmp_path / "backup.tar")
+    erasure = cascade(people)
+    if is_replayed:
+        assert tool("erasures", "export", tmp_path / "list.json", "--url", server.url).returncode == 0
+        server = people.server = fresh()
+        flags = ["--data", data(server), "--erasure-list", tmp_path / "list.json"]
+        assert tool("restore", tmp_path / "backup.tar", *flags).returncode == 0
+        server.start()
+    assert "warning" not in people.status(erasure)
+    assert server.request("DELETE", f"/v1/{part}").status == 204
+    assert "deleted before" in people.status(erasure)["warning"]
+    restart(server, *AT_ONCE)
+    assert final_status(people, erasure)["state"] == "incomplete"
+    assert final_status(people, cascade(people))["state"] == "done"
+
+
+@pytest.mark.parametrize("waits", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_cascade_waits_for_a_journal_that_was_deleted_just_before(fresh, waits):
+    server = fresh(*AT_ONCE).start()
+    people, _ = with_dead_letters(server)
+    other = ErasedStream(server, "other")
+    assert server.request("DELETE", "/v1/subscriptions/worker").status == 204
+    erasure = cascade(people)
+    other.wait_done(cascade(other))
+    people.wait_done(people.erase("bob"))
+    [reason] = people.status(erasure)["waiting_for"]
+    assert "deleted resource" in reason
+    if waits:
+        people.wait_done(erasure)
+
+
+@pytest.mark.parametrize(("flags", "before", "after"), [(AT_ONCE, "done", "done"), ((), "removing", "incomplete")])
+def test_the_erasure_of_a_row_outlives_its_view(fresh, flags, before, after):
+    server = fresh(*flags).start()
+    ErasedStream(server).append("ada")
+    create(server, "views", "counts", "SELECT count(*) AS n FROM people GROUP BY _key")
+    erasure = server.request("POST", "/v1/views/counts:erase", {"key": "ada"}).json["erasure"]["id"]
+    path = f"/v1/views/counts/erasures/{erasure}"
+    wait_for(server, path, lambda status: status["state"] == before)
+    assert server.request("DELETE", "/v1/views/counts").status == 204
+    restart(server)
+    status = conforming(server.get(path).json, "/v1/views/{view}/erasures/{erasure}")
+    assert (status["state"], status["stream_deleted"]) == (after, True)
+    assert server.get("/v1/views/counts/erasures/1").json["code"] == "view_not_found"

@@ -82,7 +82,7 @@ package final class ErasureListKeeper: Sendable {
     }
     for key in try await engine.erasureList.records(in: ErasureHistory.bucket).map(\.key)
     where hasExpired(key) {
-      try await engine.erasureList.remove(key, from: ErasureHistory.bucket, on: engine.lanes[0])
+      try await engine.erasureHistories.remove(key, on: engine.lanes[0])
     }
     let records = try await engine.erasureList.records()
     try await archive?.complete(with: records.filter { !hasExpired($0.key) })

@@ -1,39 +1,60 @@
-// The erasures of one incarnation of a stream, which stay in the catalog after its deletion (docs/dev/formats.md).
+// The erasures of one incarnation of a resource, which stay in the catalog after its deletion (docs/dev/formats.md).
 import NIOCore
 import Wire
 
-/// Has neither keys nor hashes. An entry is written before the deletion, so its stream may still exist.
+/// Has neither keys nor hashes. An entry is written before the deletion, so its resource may still exist.
 package struct ErasureHistory: Sendable {
   package static let bucket = "erasure-history"
   private static let partSuffix = "-part"
 
+  /// A view or table counts as its stream. The other kinds have only `origins` and `replayed`.
+  package let kind: ResourceKind
   package let name: String
   package let incarnation: UInt64
   package let createdAt: Timestamp
   /// Oldest first.
   package let erasures: [ErasureSummary]
+  /// The erasures of a view's rows by their own keys, oldest first.
+  package let rowErasures: [ErasureSummary]
   /// Whether earlier erasures have completed and left `erasures`.
   package let hasOlder: Bool
   package let openCascades: [UInt64]
   /// The cascades that include a pending erasure.
   package let origins: [ErasureOrigin]
+  /// The times of the original requests for the pending work that comes from an erasure list.
+  package let replayed: [Timestamp]
   /// Nil once the stream is deleted.
   package let stream: Stream?
 
   package init(of stream: Stream) {
     let stored = stream.erasures ?? StreamErasures()
     (name, incarnation, self.stream) = (stream.name, stream.incarnation, stream)
-    createdAt = stream.createdAt
+    (kind, createdAt) = (.stream, stream.createdAt)
     erasures = stored.recent + stored.pending.map(\.summary)
     hasOlder = stored.completedKeys > stored.recent.reduce(0) { $0 + $1.keyCount }
     openCascades = stored.openCascades.ids
-    origins = stored.pending.flatMap(\.origins).filter { $0 != .first }
+    let state = stream.rows?.spec.erasures ?? StateErasures()
+    rowErasures = (state.recent + state.pending).filter { $0.input == nil }.map(\.summary)
+    origins =
+      stored.pending.flatMap(\.origins).filter { $0 != .first } + state.pending.flatMap(\.origins)
+    replayed = stored.replayedRequests + state.replayedRequests
+  }
+
+  fileprivate init(ofJournalOf owner: any JournaledReader) {
+    (kind, name, incarnation, stream) = (owner.resourceKind, owner.name, owner.incarnation, nil)
+    (erasures, rowErasures, openCascades, hasOlder) = ([], [], [], false)
+    createdAt = Timestamp(milliseconds: 0)
+    let cleanups = (owner as? any CleanedJournalOwner)?.cleanup.requests.map(\.origin) ?? []
+    let state = (owner as? ContinuousQuery)?.spec.erasures ?? StateErasures()
+    origins = cleanups + state.pending.flatMap(\.origins)
+    replayed = cleanups.compactMap(\.replayedThrough) + state.replayedRequests
   }
 
   /// Begins like a key of the erasure list, with which it expires. Nil if there is no erasure.
-  fileprivate var key: String? {
-    erasures.last.map {
-      "\($0.id)-\(incarnation)-\(Self.hash(name))\(origins.isEmpty ? "" : Self.partSuffix)"
+  var key: String? {
+    let parts = origins.map(\.id) + replayed.map { UInt64(clamping: $0.milliseconds) }
+    return ((erasures + rowErasures).map(\.id) + parts).max().map {
+      "\($0)-\(incarnation)-\(Self.hash(name))\(parts.isEmpty ? "" : Self.partSuffix)"
     }
   }
 
@@ -41,14 +62,13 @@ package struct ErasureHistory: Sendable {
     String(Array(name.utf8).withUnsafeBytes { KeyHash.xxh64($0) }, radix: 16)
   }
 
-  /// Selects the entries that can be about `name` or its cascades, so that the others need not be decoded.
-  fileprivate static func select(_ records: [MetaRecord], for name: String) -> [MetaRecord] {
-    let suffix = hash(name)
-    return records.filter { $0.key.hasSuffix(suffix) || $0.key.hasSuffix(partSuffix) }
+  /// Whether the entry with this key can be about `name` or its cascades.
+  static func mayConcern(_ name: String, key: String) -> Bool {
+    key.hasSuffix(hash(name)) || key.hasSuffix(partSuffix)
   }
 
-  fileprivate var encoded: [UInt8] {
-    let rows = erasures.map { erasure -> JSONValue in
+  var encoded: [UInt8] {
+    func row(_ erasure: ErasureSummary) -> JSONValue {
       [
         .integer(Int64(erasure.id)), .int(erasure.keyCount),
         .integer(erasure.requestedAt.milliseconds),
@@ -56,7 +76,10 @@ package struct ErasureHistory: Sendable {
       ]
     }
     let value: JSONValue = [
-      "name": .string(name), "incarnation": .integer(Int64(incarnation)), "erasures": .array(rows),
+      "name": .string(name), "incarnation": .integer(Int64(incarnation)),
+      "kind": .string(kind.rawValue),
+      "erasures": .array(erasures.map(row)), "row_erasures": .array(rowErasures.map(row)),
+      "replayed": .array(replayed.map { .integer($0.milliseconds) }),
       "created_at": .integer(createdAt.milliseconds),
       "has_older": .bool(hasOlder), "origins": .array(origins.map(\.value)),
       "open_cascades": .array(openCascades.map { .integer(Int64($0)) }),
@@ -65,7 +88,7 @@ package struct ErasureHistory: Sendable {
   }
 
   /// Returns nil if the entry is corrupt.
-  fileprivate init?(decoding bytes: [UInt8]) {
+  init?(decoding bytes: [UInt8]) {
     guard let value = try? JSONValue.parse(ByteBuffer(bytes: bytes)),
       let name = value["name"]?.asString, let incarnation = value["incarnation"]?.asInteger,
       let rows = value["erasures"]?.asArray, let origins = value["origins"]?.asArray,
@@ -76,7 +99,11 @@ package struct ErasureHistory: Sendable {
     hasOlder = value["has_older"] == true
     openCascades = open.compactMap(\.asInteger).map { UInt64(clamping: $0) }
     self.origins = origins.compactMap { ErasureOrigin($0) }
-    erasures = rows.compactMap { row -> ErasureSummary? in
+    kind = value["kind"]?.asString.flatMap { ResourceKind(rawValue: $0) } ?? .stream
+    replayed = (value["replayed"]?.asArray ?? []).compactMap(\.asInteger).map {
+      Timestamp(milliseconds: $0)
+    }
+    func summary(_ row: JSONValue) -> ErasureSummary? {
       guard let id = row[0]?.asInteger, let keyCount = row[1]?.asInteger,
         let requested = row[2]?.asInteger
       else { return nil }
@@ -86,46 +113,46 @@ package struct ErasureHistory: Sendable {
         completedAt: row[3]?.asInteger.map { Timestamp(milliseconds: $0) },
         missedBy: row[4]?.asArray?.compactMap(\.asString) ?? [])
     }
+    erasures = rows.compactMap(summary)
+    rowErasures = value["row_erasures"]?.asArray?.compactMap(summary) ?? []
     guard erasures.count == rows.count else { return nil }
   }
 }
 
-extension Engine {
-  /// Saves the status of the stream's erasures, and their remaining work. Must succeed before `stream` is deleted.
-  func keepErasures(
-    of stream: Stream, on executor: any Executor, reply: @escaping CatalogReply<Void>
-  ) {
-    let history = ErasureHistory(of: stream)
-    guard let key = history.key else { return reply(.success(())) }
-    // Unlike a conditional write, this one can use the reserve of a full disk.
-    meta.put(ErasureHistory.bucket, key, history.encoded, if: .always, on: executor) {
-      [self] result in
-      guard let error = result.failure else {
-        return saveErasures(of: stream, on: executor, reply: reply)
-      }
-      reply(.failure(.failed("the status of the erasures cannot be saved: \(error)", applied: .no)))
-    }
+extension StreamErasures {
+  /// The times of the original requests for the pending erasures that come from an erasure list.
+  package var replayedRequests: [Timestamp] {
+    pending.filter(\.isReplayed).map(\.summary.requestedAt)
   }
+}
 
-  /// Returns the deleted streams that had this name or an unfinished part of any cascade, newest first.
-  package func deletedErasureHistories(for name: String) async throws -> [ErasureHistory] {
-    let records = try await erasureList.records(in: ErasureHistory.bucket)
-    var found: [UInt64: ErasureHistory] = [:]
-    // A deletion that failed has left an earlier entry.
-    for record in ErasureHistory.select(records, for: name).sorted(by: { $0.revision < $1.revision }
-    ) {
-      guard let history = ErasureHistory(decoding: record.value) else {
-        throw MetaError.failed("the entry \(ErasureHistory.bucket)/\(record.key) is corrupt")
-      }
-      if catalog.stream(named: history.name, incarnation: history.incarnation) == nil {
-        found[history.incarnation] = history
-      }
+extension StateErasures {
+  fileprivate var replayedRequests: [Timestamp] {
+    pending.filter { $0.listedID != nil }.map(\.summary.requestedAt)
+  }
+}
+
+extension Engine {
+  /// Saves the status of the resource's erasures, and their remaining work. Must succeed before `entry` is deleted.
+  func keepErasures(
+    of entry: some DirectoryEntry, on executor: any Executor, reply: @escaping CatalogReply<Void>
+  ) {
+    if let owner = entry as? any JournaledReader {
+      noteDeletion(ofJournalOf: owner)
+      return erasureHistories.save(ErasureHistory(ofJournalOf: owner), on: executor, reply: reply)
     }
-    return found.values.sorted { $0.incarnation > $1.incarnation }
+    guard let stream = entry as? Stream else { return reply(.success(())) }
+    if let view = stream.view { noteDeletion(ofJournalOf: view) }
+    let saved: CatalogReply<Void> = onSuccess(else: reply) { [self] _ in
+      saveErasures(of: stream, on: executor, reply: reply)
+    }
+    erasureHistories.save(ErasureHistory(of: stream), on: executor, reply: saved)
   }
 
   /// For each deleted stream that may still have erased records in the bucket, its erasures and their cascades.
-  package var erasuresAwaitingBucket: [(stream: String, origins: [ErasureOrigin])] {
+  package var erasuresAwaitingBucket:
+    [(stream: String, origins: [ErasureOrigin], replayed: [Timestamp])]
+  {
     (tier?.savedErasures.all ?? [:]).sorted { $0.key < $1.key }.compactMap { _, value in
       guard let stream = StoredStream(savedErasures: value), let erasures = stream.erasures,
         catalog.stream(named: stream.name, incarnation: stream.incarnation) == nil
@@ -133,7 +160,7 @@ extension Engine {
       let own = erasures.pending.map {
         ErasureOrigin(stream: stream.incarnation, id: $0.summary.id)
       }
-      return (stream.name, own + erasures.pending.flatMap(\.origins))
+      return (stream.name, own + erasures.pending.flatMap(\.origins), erasures.replayedRequests)
     }
   }
 }

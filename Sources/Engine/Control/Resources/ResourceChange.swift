@@ -103,13 +103,12 @@ final class ResourceChange: Sendable {
     from directory: Directory<Entry>, incarnation: UInt64? = nil, ifRevision: Revision?,
     reply: @escaping Reply<Void>,
     allow: @escaping @Sendable (Entry) throws(CatalogError) -> Void = { _ in },
-    before: @escaping @Sendable (Entry, @escaping Reply<Void>) -> Void = { $1(.success(())) },
     deleted: @escaping @Sendable () -> Void = {}
   ) {
-    directory.modify(name, on: executor) { entry, decide throws(CatalogError) in
+    directory.modify(name, on: executor) { [self] entry, decide throws(CatalogError) in
       let entry = try Self.check(entry, incarnation: incarnation, ifRevision: ifRevision)
       try allow(entry)
-      before(entry) { result in decide(result.map { .delete }) }
+      engine.keepErasures(of: entry, on: executor) { result in decide(result.map { .delete }) }
     } reply: { [self] outcome in
       if case .success = outcome { deleted() }
       finish(outcome.map { _ in }, reply: reply)

@@ -194,7 +194,6 @@ extension ResourceChange {
           }
           if !force { try checkUnused(stream) }
         },
-        before: { [self] in engine.keepErasures(of: $0, on: executor, reply: $1) },
         deleted: { [self] in if force { engine.endSubscriptions(of: name) } })
     }
     // Another node may have just created a resource that uses this stream.

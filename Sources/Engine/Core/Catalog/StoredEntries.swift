@@ -32,6 +32,9 @@ package struct StoredStream: DirectoryDocument {
     if spec.tier != nil { features.insert(.tiering) }
     if erasures != nil { features.insert(.erasure) }
     if erasures?.hasRenumberedErasure == true { features.insert(.stateErasure) }
+    if erasures?.pending.contains(where: { !$0.origins.isEmpty }) == true {
+      features.insert(.stateErasure)
+    }
     if table != nil { features.insert(.tables) }
     if table?.spec.erasures.pending.isEmpty == false { features.insert(.stateErasure) }
     return features

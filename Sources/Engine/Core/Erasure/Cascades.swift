@@ -7,6 +7,11 @@ extension ErasureOrigin {
   package static let first = ErasureOrigin(stream: 0, id: 0)
 }
 
+extension Engine {
+  /// A claim of this producer fences nothing, and replies once every append that the shard has accepted is durable.
+  package static let barrierProducer = "_subscription.barrier"
+}
+
 /// The cascades that began in one stream, and whose requests have not reached every resource yet.
 package struct OpenCascades: Sendable, Equatable {
   private static let countMax = 1000

@@ -832,6 +832,12 @@ extension ShardOwner {
         let error = opened.failure ?? .stopping
         return mailboxes.post(to: executor) { reply(.failure(error)) }
       }
+      if producer == Engine.barrierProducer {
+        guard core.durable < core.tail else {
+          return mailboxes.post(to: executor) { reply(.success(nil)) }
+        }
+        return wait(for: core.durable..<core.tail, on: executor) { reply($0.map { _ in nil }) }
+      }
       claimsKeptUntil = services.time.monotonic + .seconds(3600)
       let claimed: Result<ProducerPlace?, AppendError>
       do throws(AppendError) {

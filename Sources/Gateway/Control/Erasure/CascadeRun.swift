@@ -28,11 +28,17 @@ struct CascadeRun {
     if let id = root.erasures?.openCascades.id(of: keys) {
       run.origin = ErasureOrigin(stream: root.incarnation, id: id)
     }
-    for step in plan.steps { try await run.perform(step) }
+    do {
+      let release = try await run.prepareDeletes(in: plan.steps[0])
+      defer { release?(.success(())) }
+      try await run.perform(plan.steps[0])
+    }
+    for step in plan.steps.dropFirst() { try await run.perform(step) }
     // The records that were in flight around a cycle have arrived by now.
     for step in plan.steps where step.isInCycle { _ = try await run.erase(in: step.stream) }
     let asked = await request.askNodes(.forgetRejections(plan.steps.map(\.stream.name)))
     if !asked.missing.isEmpty { run.failures.append("A node has not responded.") }
+    request.engine.deletedJournals.include(in: run.origin, streams: plan.steps.map(\.stream.name))
     let id = run.origin.id
     if run.failures.isEmpty {
       let closed: Result<Stream, CatalogError> = await request.wait {
@@ -51,6 +57,30 @@ struct CascadeRun {
   }
 
   private init(keys: [[UInt8]], request: Request) { (self.keys, self.request) = (keys, request) }
+
+  /// The first `ErasureDelete` precedes the catalog entry that enables the feature, and an earlier release would take
+  /// it for a client's record. This enables the feature until the returned function is called.
+  /// - Throws: If a node lacks the feature, or if the stream would reject the erasure that hides those records.
+  private nonisolated(nonsending) func prepareDeletes(in step: CascadePlan.Step)
+    async throws(Problem) -> CatalogReply<Void>?
+  {
+    guard origin == .first, step.deletesInDestinations else { return nil }
+    do throws(CatalogError) {
+      var trial = step.stream.erasures ?? StreamErasures()
+      let ends = step.stream.shards.map { $0.tail + keys.count }
+      try trial.add(
+        keys, ends: ends, now: engine.catalog.time.now, keptDeletes: ends, origin: origin)
+      let enabled: Result<CatalogReply<Void>, CatalogError> = await request.wait { reply in
+        let ended: CatalogReply<Void> = { if let error = $0.failure { reply(.failure(error)) } }
+        engine.catalog.features.enable([.stateErasure], on: executor, reply: ended) {
+          reply(.success($0))
+        }
+      }
+      return try enabled.get()
+    } catch {
+      throw ResourceKind.stream.problem(error)
+    }
+  }
 
   private nonisolated(nonsending) mutating func perform(_ step: CascadePlan.Step)
     async throws(Problem)
@@ -89,7 +119,10 @@ struct CascadeRun {
         )
       })
     for case let subscription as Subscription in step.journals {
-      await waitForDeadLetters(of: subscription)
+      await waitForDeadLetters(in: subscription.spec.deadLetter, from: subscription.producer)
+    }
+    for case let connector as Connector in step.journals {
+      await waitForDeadLetters(in: connector.spec.deadLetter, from: Engine.barrierProducer)
     }
   }
 
@@ -176,18 +209,20 @@ struct CascadeRun {
     }
   }
 
-  /// A subscription sends no dead letter of an erased record, but one that it sent before may not be durable yet.
-  private nonisolated(nonsending) mutating func waitForDeadLetters(of subscription: Subscription)
+  /// A reader sends no dead letter of an erased record, but one that it sent before may not be durable yet.
+  private nonisolated(nonsending) mutating func waitForDeadLetters(
+    in name: String?, from producer: String
+  )
     async
   {
-    guard let target = subscription.spec.deadLetter.flatMap(engine.stream(named:)) else { return }
+    guard let target = name.flatMap(engine.stream(named:)) else { return }
     let (engine, executor) = (engine, executor)
     await perform(
       target.shards.map { shard -> Part in
         (
           "stream \(target.name)",
           { reply in
-            engine.claimProducer(subscription.producer, epoch: 0, in: shard, on: executor) {
+            engine.claimProducer(producer, epoch: 0, in: shard, on: executor) {
               reply($0.map { _ in }.mapError { CatalogError($0) })
             }
           }

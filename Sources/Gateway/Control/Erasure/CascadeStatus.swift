@@ -59,21 +59,31 @@ struct CascadeStatus {
     return all.prefix(Self.partsShownMax) + (omitted > 0 ? ["\(omitted) more are not done."] : [])
   }
 
-  /// The erasure list does not record cascades. A replayed part can therefore belong to any erasure that was requested
-  /// before it and had not completed in this store by then.
+  /// Returns the kinds of the resources that were deleted before their part of the erasure was done.
+  func deletedParts(of id: UInt64, _ engine: Engine) -> Set<ResourceKind> {
+    let known = engine.deletedParts(of: ErasureOrigin(stream: history.incarnation, id: id))
+    let possible = engine.deletedPartsOfReplays.filter { mayInclude($0.replayed, id) }
+    return Set((known + possible).map(\.kind))
+  }
+
   private func possibleParts(of id: UInt64) -> [Part] {
     guard !replayedParts.isEmpty else { return [] }
+    let isPending =
+      history.stream != nil && history.erasures.contains { $0.id == id && $0.completedAt == nil }
+    return replayedParts.filter { part in
+      // A pending erasure already reports the progress of its own stream.
+      if isPending, part.subject == "stream \(history.name)" { return false }
+      return mayInclude(part.replayed, id)
+    }
+  }
+
+  /// The erasure list does not record cascades. A replayed part can therefore belong to any erasure that was requested
+  /// before it and had not completed in this store by then.
+  private func mayInclude(_ replayed: [Timestamp], _ id: UInt64) -> Bool {
     let listed = history.erasures.first { $0.id == id }
     // An erasure that has left the history completed no later than the oldest one in it.
     let (start, end) = (listed?.requestedAt, (listed ?? history.erasures.first)?.completedAt)
-    return replayedParts.filter { part in
-      // A pending erasure already reports the progress of its own stream.
-      if end == nil, history.stream != nil, part.subject == "stream \(history.name)" {
-        return false
-      }
-      return part.replayed.contains { (time: Timestamp) in
-        (start ?? time) <= time && time <= (end ?? time)
-      }
+    return replayed.contains { (time: Timestamp) in (start ?? time) <= time && time <= (end ?? time)
     }
   }
 
@@ -94,7 +104,7 @@ struct CascadeStatus {
         subject: "stream \(stream.name)",
         reason: engine.erasureStatus(of: stream)?.waitingFor ?? "",
         isVisible: scopes.maySee(stream: stream.name),
-        replayed: stream.erasures?.pending.filter(\.isReplayed).map(\.summary.requestedAt) ?? [])
+        replayed: stream.erasures?.replayedRequests ?? [])
     }
     let journals = engine.catalog.cleanups.pending.map { owner in
       Part(
@@ -105,13 +115,16 @@ struct CascadeStatus {
         isVisible: owner.isVisible(to: scopes),
         replayed: owner.cleanup.requests.compactMap(\.origin.replayedThrough))
     }
-    let deleted = engine.erasuresAwaitingBucket.map { name, origins in
+    let deleted = engine.erasuresAwaitingBucket.map { name, origins, replayed in
       Part(
         origins: origins, subject: "the deleted stream \(name)",
         reason: "The records are being removed from the bucket. Failures are listed as problems.",
-        isVisible: scopes.maySee(stream: name))
+        isVisible: scopes.maySee(stream: name), replayed: replayed)
     }
-    return streams + deleted + states + journals
+    let deletedJournals = Part(
+      origins: engine.deletedJournals.waitingCascades, subject: "a deleted resource",
+      reason: "Its journal is removed within a minute of the deletion.", isVisible: true)
+    return streams + deleted + states + journals + [deletedJournals]
   }
 
   // MARK: Monitoring

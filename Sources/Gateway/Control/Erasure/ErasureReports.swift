@@ -8,19 +8,18 @@ struct ErasureReports {
     + "The state is inferred from the later erasures that have completed."
   private static let clockSkewMax = Duration.seconds(60)
 
-  private var deletionWarning: String {
-    "A stream was deleted before its erased records were removed, so the removal cannot be "
-      + "confirmed. "
-      + (request.engine.isClustered
+  static func deletionWarning(_ kinds: Set<ResourceKind>, _ engine: Engine) -> String {
+    let subject = kinds.map(\.rawValue).sorted().joined(separator: " or ")
+    return "A \(subject) was deleted before its erased records were removed, so the removal cannot "
+      + "be confirmed. "
+      + (engine.isClustered
         ? "The bytes can remain in the NATS pool that it shared with other streams."
-        : "The server removes a deleted stream from all of its files within a minute.")
+        : "The server removes a deleted \(subject) from all of its files within a minute.")
   }
 
   private let request: Request
   /// Newest first, and never empty.
   private let incarnations: [(history: ErasureHistory, cascades: CascadeStatus)]
-  /// The cascades that had an unfinished part in a stream when it was deleted.
-  private var withDeletedPart: Set<ErasureOrigin> = []
 
   init(of stream: Stream, _ request: Request) { self.init([ErasureHistory(of: stream)], request) }
 
@@ -36,21 +35,26 @@ struct ErasureReports {
     let (name, engine) = (try request.name(), request.engine)
     // This includes a stream that has expired, but is not deleted yet.
     let live = engine.stream(named: name)
-    try await request.catchUpWithCatalog()
-    let deleted: [ErasureHistory]
-    do {
-      deleted = try await engine.deletedErasureHistories(for: name)
-    } catch {
-      throw Problem(.catalogFailed, "The erasures of deleted streams cannot be read: \(error)")
-    }
-    var histories = deleted.filter { $0.name == name }
+    var histories = try await deletedHistories(request)
     if let live, live.erasures != nil || !engine.hasExpired(live) {
       histories.insert(ErasureHistory(of: live), at: 0)
     }
     guard !histories.isEmpty else { throw Problem(missing: .stream, name) }
-    var reports = ErasureReports(histories, request)
-    reports.withDeletedPart = Set(deleted.flatMap(\.origins))
-    return reports
+    return ErasureReports(histories, request)
+  }
+
+  /// Returns the deleted streams and views that had the name in the path, newest first.
+  nonisolated(nonsending) static func deletedHistories(_ request: Request) async throws(Problem)
+    -> [ErasureHistory]
+  {
+    let (name, engine) = (try request.name(), request.engine)
+    do {
+      try await engine.erasureHistories.load(for: name)
+    } catch {
+      throw Problem(.catalogFailed, "The erasures of deleted streams cannot be read: \(error)")
+    }
+    try await request.catchUpWithCatalog()
+    return engine.deletedErasureHistories(for: name)
   }
 
   /// The unfinished and the recent erasures.
@@ -96,15 +100,18 @@ struct ErasureReports {
     let stateOfParts = JSONValue.string(parts.isEmpty ? "done" : "removing")
     var result: JSONObject = ["id": "\(id)", "state": stateOfParts, "waiting_for": .texts(parts)]
     if listed == nil { result["warning"] = .string(Self.unlistedWarning) }
-    var wasCutShort = withDeletedPart.contains(ErasureOrigin(stream: history.incarnation, id: id))
+    // This follows the search for pending parts, so that a part that is deleted in between is not missed.
+    var deleted = cascades.deletedParts(of: id, request.engine)
     if let erasure = history.erasures.first(where: { $0.id == id }) {
       let status = history.stream.flatMap { request.engine.erasureStatus(of: $0) }
       result = ErasureHandlers.document(erasure, waitingFor: status?.waitingFor, parts: parts)
       result["warning"] = request.engine.erasureWarning.map(JSONValue.string)
       result["missed_by"] = readers(erasure.missedBy)
-      if history.stream == nil, erasure.completedAt == nil { wasCutShort = true }
+      if history.stream == nil, erasure.completedAt == nil { deleted.insert(.stream) }
     }
-    if wasCutShort { result["warning"] = .string(deletionWarning) }
+    if !deleted.isEmpty {
+      result["warning"] = .string(Self.deletionWarning(deleted, request.engine))
+    }
     if let erasure = history.erasures.first(where: { $0.id == id }),
       erasure.completedAt != nil || history.stream == nil
     {
@@ -117,7 +124,7 @@ struct ErasureReports {
       result["stream_deleted"] = true
       result["state"] = history.openCascades.contains(id) ? "incomplete" : stateOfParts
     }
-    if wasCutShort, result["state"] == "done" { result["state"] = "incomplete" }
+    if !deleted.isEmpty, result["state"] == "done" { result["state"] = "incomplete" }
     return result
   }
 

@@ -90,9 +90,21 @@ enum RowErasureHandlers {
   }
 
   /// `GET /v1/views/{view}/erasures/{erasure}`.
-  static func get(_ request: Request) throws(Problem) {
+  nonisolated(nonsending) static func get(_ request: Request) async throws(Problem) {
     _ = try request.query([])
-    request.respond(try document(of: UInt64(decimal: String(request.rawSecondParameter)), request))
+    let id = UInt64(decimal: String(request.rawSecondParameter))
+    let deleted = try await ErasureReports.deletedHistories(request).flatMap(\.rowErasures)
+    guard let erasure = deleted.first(where: { $0.id == id }) else {
+      return request.respond(try document(of: id, request))
+    }
+    var result = ErasureHandlers.document(erasure, waitingFor: nil)
+    result["stream_deleted"] = true
+    result["warning"] = StateWarnings.absentNodes(request).map(JSONValue.string)
+    if erasure.completedAt == nil {
+      result["state"] = "incomplete"
+      result["warning"] = .string(ErasureReports.deletionWarning([.view], request.engine))
+    }
+    request.respond(result)
   }
 
   private static func document(of id: UInt64?, _ request: Request) throws(Problem) -> JSONObject {

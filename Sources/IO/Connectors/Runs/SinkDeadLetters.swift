@@ -5,6 +5,9 @@ import RunJournals
 import Wire
 
 /// Confined to one executor. The sink calls `flush` before it saves a position, so a crash can only repeat records.
+///
+/// Invariant: no dead letter waits in `builders` for a read or a checkpoint. It could otherwise be appended after a
+/// cascade has erased its key from the dead-letter stream.
 package final class SinkDeadLetters {
   /// A dead letter whose record must be read again, to find its key and whether it has been erased.
   private struct Unverified {
@@ -15,6 +18,8 @@ package final class SinkDeadLetters {
   }
 
   private static let readBytes = 64 << 10
+  private static let omittedMessage =
+    "The record is omitted, because its key may have been erased since it was read."
 
   private let connector: Connector
   private let name: String
@@ -53,6 +58,7 @@ package final class SinkDeadLetters {
       }
       return !remaining.isEmpty
     }
+    appendAll()
   }
 
   /// Adds the record of a `REJECTED` trace, with the value that the destination received.
@@ -75,6 +81,9 @@ package final class SinkDeadLetters {
     Array((key ?? "").utf8).withUnsafeBytes {
       add(rejected: value, key: key == nil ? nil : $0, at: nil, message)
     }
+    // The traces that have arrived together share a frame.
+    let confined = Confined(self, to: services.executor)
+    services.executor.execute { confined.value.appendAll() }
   }
 
   private func add(
@@ -94,10 +103,7 @@ package final class SinkDeadLetters {
   }
 
   private func readUnverified() {
-    guard let (shard, offset) = unverified.first?.origin else {
-      builders.keys.ordered().forEach(append)
-      return appended()
-    }
+    guard let (shard, offset) = unverified.first?.origin else { return appended() }
     let confined = Confined(self, to: services.executor)
     services.engine.read(
       source.shards[shard], from: offset, bytesMax: Self.readBytes, on: services.executor
@@ -108,15 +114,17 @@ package final class SinkDeadLetters {
   }
 
   private func verified(by outcome: ReadOutcome) {
-    defer { readUnverified() }
+    defer {
+      appendAll()
+      readUnverified()
+    }
     guard case .frames(let chunk) = outcome else {
       let letter = unverified.removeFirst()
       if case .failed(let error) = outcome { return fail("its record cannot be read: \(error)") }
       // The record has been trimmed.
-      if let value = letter.value {
-        add(rejected: value, key: nil, at: letter.origin, letter.message)
-      }
-      return
+      guard let value = letter.value else { return }
+      if mayBeErased(key: nil) { return addErased(at: letter.origin, Self.omittedMessage) }
+      return add(rejected: value, key: nil, at: letter.origin, letter.message)
     }
     let shard = unverified.first?.origin.shard
     repeat {
@@ -140,7 +148,7 @@ package final class SinkDeadLetters {
 
   /// Calls `then` once all records so far are durable, or with the first error.
   func flush(then: @escaping (ConnectorFailure?) -> Void) {
-    builders.keys.ordered().forEach(append)
+    appendAll()
     if appendsInFlight == 0 { then(failure) } else { waiters.append(then) }
   }
 
@@ -150,11 +158,35 @@ package final class SinkDeadLetters {
   ) {
     if let origin, source.shards[origin.shard].isKeptDelete(key: attributes.key, at: origin.offset)
     {
-      return Array("null".utf8).withUnsafeBytes {
-        add(
-          $0, RecordAttributes(), at: origin, reason: "erased", DeadLetterHeaders.erasedMessage)
-      }
+      return addErased(at: origin, DeadLetterHeaders.erasedMessage)
     }
+    if origin == nil, mayBeErased(key: attributes.key) {
+      return addErased(at: nil, Self.omittedMessage)
+    }
+    build(value, attributes, at: origin, reason: reason, message)
+  }
+
+  /// Decides about a trimmed record or a row of a snapshot, which cannot be read again. A completed erasure has dropped
+  /// its hashes, so it can have had any key.
+  private func mayBeErased(key: UnsafeRawBufferPointer?) -> Bool {
+    guard erasureGeneration != source.erasureGeneration else { return false }
+    guard let key, let erasures = services.engine.stream(of: source.use)?.erasures,
+      erasures.completedThrough <= erasureGeneration
+    else { return true }
+    let hash = KeyHash.xxh64(key)
+    return erasures.pending.contains { $0.keys.contains { $0.hash == hash && $0.matches(key) } }
+  }
+
+  private func addErased(at origin: (shard: Int, offset: Offset)?, _ message: String) {
+    Array("null".utf8).withUnsafeBytes {
+      build($0, RecordAttributes(), at: origin, reason: "erased", message)
+    }
+  }
+
+  private func build(
+    _ value: UnsafeRawBufferPointer, _ attributes: RecordAttributes,
+    at origin: (shard: Int, offset: Offset)?, reason: String, _ message: String
+  ) {
     let headers = DeadLetterHeaders.make(
       owner: ("connector", connector.name), stream: source.name, origin: origin, reason: reason,
       message: message)
@@ -166,6 +198,8 @@ package final class SinkDeadLetters {
     builders[shard, default: FrameBuilder(valuesBytesHint: value.count)].append(
       value, attributes, adding: headers)
   }
+
+  private func appendAll() { builders.keys.ordered().forEach(append) }
 
   private func append(_ shard: Int) {
     guard var builder = builders.removeValue(forKey: shard), failure == nil else { return }
