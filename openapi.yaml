@@ -7305,7 +7305,7 @@ components:
         held_until: { description: "No attempt starts before this time, because the circuit breaker is waiting to send a probe, the endpoint sent `Retry-After`, or the rate limit was reached.", $ref: "#/components/schemas/Time" }
         last_success_at: { description: The time of the last successful attempt since the server started., $ref: "#/components/schemas/Time" }
         last_error:
-          description: The last failed attempt since the server started.
+          description: The last failed attempt to deliver or resend records. Test events do not count.
           type: object
           required: [at, error]
           properties:
