@@ -1,5 +1,4 @@
 // Turns an S3 operation into an HTTP request with an AWS Signature Version 4.
-import Glibc
 import HTTPTransport
 import NIOCore
 import Wire
@@ -43,9 +42,7 @@ struct S3Request: Sendable {
       headers["content-md5"] = digest.withUnsafeBytes { Base64.encode($0) }
       headers[Self.payloadHeader] = "UNSIGNED-PAYLOAD"
     } else {
-      // Hashing an object takes many time slices, which appends on the same core must not wait for.
-      let digest = body.withUnsafeReadableBytes { Digest.sha256($0) { sched_yield() } }
-      headers[Self.payloadHeader] = Self.hex(digest)
+      headers[Self.payloadHeader] = Self.hex(body.withUnsafeReadableBytes { Digest.sha256($0) })
     }
   }
 

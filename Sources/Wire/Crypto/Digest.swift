@@ -20,21 +20,8 @@ public enum Digest {
   }
 
   public static func sha256(_ bytes: UnsafeRawBufferPointer) -> [UInt8] {
-    sha256(bytes, betweenSteps: {})
-  }
-
-  /// Calls `betweenSteps` after every 64 KiB that more input follows.
-  package static func sha256(_ bytes: UnsafeRawBufferPointer, betweenSteps: () -> Void) -> [UInt8] {
-    let (context, stepBytes) = (EVP_MD_CTX_new(), 64 << 10)
-    defer { EVP_MD_CTX_free(context) }
-    var result = EVP_DigestInit_ex(context, algorithm, nil)
-    for start in stride(from: 0, to: bytes.count, by: stepBytes) {
-      if start > 0 { betweenSteps() }
-      result &= EVP_DigestUpdate(
-        context, bytes.baseAddress! + start, min(stepBytes, bytes.count - start))
-    }
     var digest = [UInt8](repeating: 0, count: sha256Bytes)
-    result &= EVP_DigestFinal_ex(context, &digest, nil)
+    let result = EVP_Digest(bytes.baseAddress, bytes.count, &digest, nil, algorithm, nil)
     precondition(result == 1, "SHA-256 failed")
     return digest
   }
