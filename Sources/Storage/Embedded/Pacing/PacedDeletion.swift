@@ -12,7 +12,7 @@ struct PacedDeletion {
 
   /// Returns nil if the file needs no pacing or cannot be opened.
   init?(_ path: String, bytes: Int, on disk: any Disk, _ pacer: Pacer?) {
-    guard bytes >= Self.bytesMin, let pacer, pacer.isPacing,
+    guard bytes >= Self.bytesMin, let pacer, pacer.isStoreCommitting,
       let file = try? disk.open(path, create: false)
     else { return nil }
     (handle, self.pacer) = (SharedFile(file), pacer)
@@ -23,7 +23,8 @@ struct PacedDeletion {
   /// The removal of the name must be durable, because a power failure could otherwise bring back a shortened file.
   func shrink() {
     guard handle.file.isLastReference, var size = try? handle.file.size() else { return }
-    while size > Self.stepBytes, pacer.isPacing {
+    // The steps continue when the log is short. They then have no pauses, but commits still pass between them.
+    while size > Self.stepBytes, pacer.isStoreCommitting {
       size -= Self.stepBytes
       guard (try? handle.file.truncate(to: size)) != nil else { return }
       pacer.pause(afterFreeing: Self.stepBytes)

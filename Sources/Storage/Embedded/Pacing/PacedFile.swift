@@ -11,19 +11,19 @@ extension DiskFile {
 }
 
 private final class PacedFile: DiskFile {
-  /// Smaller steps cost CPU time, and larger ones raise the p99 latency of appends.
-  private static let stepBytes = 128 << 10
-
+  private let stepBytes: Int
   private let file: any DiskFile
   private let pacer: Pacer
 
-  init(_ file: any DiskFile, _ pacer: Pacer) { (self.file, self.pacer) = (file, pacer) }
+  init(_ file: any DiskFile, _ pacer: Pacer) {
+    (self.file, self.pacer, stepBytes) = (file, pacer, pacer.stepBytes)
+  }
 
   func read(at position: Int, count: Int, into buffer: inout ByteBuffer) throws(DiskError) -> Int {
     buffer.reserveCapacity(minimumWritableBytes: count)
     var done = 0
     while done < count {
-      let wanted = min(count - done, Self.stepBytes)
+      let wanted = min(count - done, stepBytes)
       let got = try file.read(at: position + done, count: wanted, into: &buffer)
       done += got
       pacer.pause(afterReading: got)
@@ -34,16 +34,16 @@ private final class PacedFile: DiskFile {
 
   func writePaced(_ buffer: ByteBuffer, at position: Int) throws(DiskError) {
     var remaining = buffer
-    for start in stride(from: position, to: position + buffer.readableBytes, by: Self.stepBytes) {
-      let step = remaining.readSlice(length: min(remaining.readableBytes, Self.stepBytes))!
+    for start in stride(from: position, to: position + buffer.readableBytes, by: stepBytes) {
+      let step = remaining.readSlice(length: min(remaining.readableBytes, stepBytes))!
       try file.writePaced(step, at: start)
       pacer.pause(afterWriting: step.readableBytes)
     }
   }
 
   func prewrite(to size: Int) throws(DiskError) {
-    for start in stride(from: try file.size(), to: size, by: Self.stepBytes) {
-      let end = min(size, start + Self.stepBytes)
+    for start in stride(from: try file.size(), to: size, by: stepBytes) {
+      let end = min(size, start + stepBytes)
       try file.prewrite(to: end)
       pacer.pause(afterWriting: end - start)
     }

@@ -76,10 +76,13 @@ package final class Pacer: Sendable {
     executor.execute { [self] in state.withLock { $0.waiters -= 1 } }
   }
 
-  /// False while jobs run at full speed.
-  var isPacing: Bool {
+  var isStoreCommitting: Bool {
     clock.time.monotonic.nanoseconds < clock.busyUntilNanoseconds.load(ordering: .relaxed)
-      && state.withLock { !$0.isLogShort && $0.waiters == 0 }
+  }
+
+  /// Smaller steps cost CPU time, and larger ones delay commits, unless the commits are large themselves.
+  var stepBytes: Int {
+    state.withLock { $0.fillRate } > Double(Self.bytesPerSecondMin) ? 256 << 10 : 128 << 10
   }
 
   /// Blocks.
@@ -90,9 +93,10 @@ package final class Pacer: Sendable {
 
   /// Blocks. The time that the work itself took counts towards the pause.
   func pause(afterWriting bytes: Int) {
-    guard isPacing else { return }
+    guard isStoreCommitting else { return }
     let now = clock.time.monotonic
     let pause = state.withLock { state -> Duration in
+      guard !state.isLogShort, state.waiters == 0 else { return .zero }
       let rate = Double(Self.bytesPerSecondMin) + Self.fillFactor * state.fillRate
       let cost = min(Duration.seconds(Double(bytes) / rate), Self.busyPeriod)
       state.due = max(state.due + cost, now - Self.catchUpMax)
