@@ -25,6 +25,8 @@ Environment variables:
     APPEND_PARTS        Comparisons in the append benchmark (default: redis,nginx,jetstream,both-cores)
     APPEND_CONNECTIONS  Numbers of connections in append and realistic-append (default: 64,256)
     REALISTIC_PARTS     Whether realistic-append sends each header alone, or all together (default: each,all)
+    PULL_PARTS          Key ordering with 1 KiB alone, or the other rows of pull too (default: key,variants)
+    PULL_RECORDS        Backlog for the consumers, whose run ends early if they finish it (default: 400,000 per second)
     BACKGROUND_PARTS      Parts of the background benchmark to run (default: backup,upload,erasure,sql,view)
     BACKGROUND_RATE       Its appends per second (default: half of the measured maximum)
     BACKGROUND_UPLOAD_MB  Backlog of its upload part (default: 80 × (BENCH_SECONDS + 2))

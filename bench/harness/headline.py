@@ -11,7 +11,7 @@ SECONDS_MIN = 15
 DEFAULTS = {"BENCH_RUNS": "3", "BENCH_SECONDS": str(SECONDS_MIN)}
 BENCHMARKS: dict[str, tuple[int, dict[str, str]]] = {
     "append": (690, {}),
-    "realistic-append": (345, {}),
+    "realistic-append": (205, {"REALISTIC_PARTS": "all"}),
     "background": (430, {}),
     "application": (55, {}),
     "latency": (245, {}),
@@ -20,6 +20,7 @@ BENCHMARKS: dict[str, tuple[int, dict[str, str]]] = {
     "compression": (140, {}),
     "keyed-batch": (105, {}),
     "batch": (355, {}),
+    "pull": (290, {"PULL_PARTS": "key", "PULL_RECORDS": "3000000"}),
     "webhooks": (320, {}),
     "fanout": (450, {"FANOUT_READERS": "2000"}),
     "cluster": (850, {"CLUSTER_SHARDS": "1,8", "CLUSTER_BATCHES": "64"}),

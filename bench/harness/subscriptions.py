@@ -1,4 +1,5 @@
 """The benchmarks of subscriptions and webhooks, beside JetStream's pull consumers and a bare nginx."""
+import os
 import signal
 import statistics
 import time
@@ -11,7 +12,7 @@ from harness.servers import Endpoint, Millrace, Nats, Server, call
 BATCH = 100
 KEYS = 10_000
 # What no contender gets through in a run's time; one that does has its window cut there.
-RECORDS = int(400_000 * (settings.SECONDS + 1))
+RECORDS = int(os.environ.get("PULL_RECORDS", 400_000 * (settings.SECONDS + 1)))
 WEBHOOK_RECORDS = int(60_000 * (settings.SECONDS + 3))
 SIZES = (1024, 100)
 ORDERINGS = ("key", "shard", "none")
@@ -85,8 +86,10 @@ def ours(program: str, size: int) -> list[Contender]:
 
 def pull() -> Report:
     report = Report("Pull consumers with durable acknowledgements, in batches of 100")
-    for size in SIZES:
-        contenders = peers(size) + ours("pull-http1", size)
+    has_variants = "variants" in settings.parts("PULL_PARTS", ["key", "variants"])
+    for size in SIZES if has_variants else SIZES[:1]:
+        count = None if has_variants else 1
+        contenders = peers(size)[:count] + ours("pull-http1", size)[:count]
         interleave(report, contenders)
         labels = [label for label, _, _ in contenders]
         report.rates(labels, labels[0], records=True)

@@ -138,7 +138,7 @@ def fanout(run: Run) -> Row:
 
 def pulls(run: Run) -> Row:
     results = run["pull"]
-    theirs = max(results.best_median(f"JetStream R1 {sync}, 1 KiB", RECORDS) for sync in ("default", "always"))
+    theirs = max(results.median(label, RECORDS) for label in results.runs if "JetStream" in label and "1 KiB" in label)
     return Row(
         "Pulls of 100 records of 1 KiB, ordered by key, with synced acknowledgements",
         f"{rate(results, 'millrace key, 1 KiB, 16 consumers', RECORDS)} records/s",
