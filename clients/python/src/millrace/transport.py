@@ -54,6 +54,20 @@ class Response(NamedTuple):
     stream: aiohttp.ClientResponse | None = None
     """The open response of a streamed request, whose body the caller must read or close."""
 
+    @property
+    def had_doubt(self) -> bool:
+        """Deprecated. Use `maybe_applied`."""
+        return self.maybe_applied
+
+    @property
+    def response(self) -> aiohttp.ClientResponse | None:
+        """Deprecated. Use `stream`."""
+        return self.stream
+
+
+Answer = Response
+"""Deprecated. Use `Response`."""
+
 
 class _Resolver(aiohttp.ThreadedResolver):
     """Also resolves host names after the main thread has ended, when Python's thread pools reject new work."""
