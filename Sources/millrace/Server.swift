@@ -115,6 +115,7 @@ final class Server: Sendable {
     webhooks.start(on: lanes[0])
     connectors.start()
     gateway.startCleaningJournals()
+    gateway.engine.deletionSweeper.start()
     gateway.setStarting(false)
     try await cluster?.join(engine, queries, port: http.port, superseded: superseded)
     erasureList.start()

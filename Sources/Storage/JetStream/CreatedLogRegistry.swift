@@ -1,6 +1,6 @@
 // Records where each shard's first log was created, so that all nodes agree and a lost log is not recreated empty.
 //
-// An entry is written before the log's first record is acknowledged, never changes, and is removed with the log.
+// A shard's entry is written before its first record is acknowledged, never changes, and is removed with the log.
 import NIOCore
 import StorageCore
 import Wire
@@ -14,6 +14,8 @@ enum LogLocation: Sendable, Equatable {
 struct CreatedLogRegistry {
   static let log = ReplicatedLogName("made")
   static let settings = ReplicatedLogSettings(subjects: ["made.>"], keepsLastOnly: true)
+  /// The entry of a pool from which no deleted shard has been purged.
+  private static let clean = "clean"
   let logs: any ReplicatedLogs
   let executor: any Executor
 
@@ -53,8 +55,46 @@ struct CreatedLogRegistry {
     entry(Self.subject(pool)) { reply($0.map { $0 != nil }) }
   }
 
-  func add(_ pool: PoolID, run: UInt64, reply: @escaping LogCallback<Void>) {
-    add(Self.subject(pool), "", run: run) { reply($0.map { _ in }) }
+  /// - Parameter isClean: whether the pool has never had a message, and every node calls `noteDeletion`.
+  func add(_ pool: PoolID, isClean: Bool, run: UInt64, reply: @escaping LogCallback<Void>) {
+    add(Self.subject(pool), isClean ? Self.clean : "", run: run) { reply($0.map { _ in }) }
+  }
+
+  /// Must succeed before a deleted shard is purged from the pool, whose files keep its bytes.
+  func noteDeletion(in pool: PoolID, reply: @escaping LogCallback<Void>) {
+    replaceIfClean(pool, with: "") { result in
+      // The purge must be able to free space. The next survey registers the pool again, and not as clean.
+      if case .failure(.full) = result { return remove(pool, reply: reply) }
+      reply(result.map { _ in })
+    }
+  }
+
+  /// Writes the entry again, because a lookup can be outdated.
+  func confirmIsClean(_ pool: PoolID, reply: @escaping LogCallback<Bool>) {
+    replaceIfClean(pool, with: Self.clean, reply: reply)
+  }
+
+  /// Replies with whether the pool was clean.
+  private func replaceIfClean(
+    _ pool: PoolID, with value: String, reply: @escaping LogCallback<Bool>
+  ) {
+    let subject = Self.subject(pool)
+    let written: LogCallback<UInt64> = { result in
+      let conflict = ReplicatedLogError.undecided("the entry \(subject) has just changed")
+      reply(result.failure == .sequenceMoved ? .failure(conflict) : result.map { _ in true })
+    }
+    entry(
+      subject,
+      reply: onLocalSuccess(else: reply) { (entry: LoggedMessage?) in
+        guard let entry, String(buffer: entry.payload) == Self.clean else {
+          return reply(.success(false))
+        }
+        logs.append(
+          value.isEmpty ? [] : [ByteBuffer(string: value)], to: subject, of: Self.log,
+          if: .lastOfSubject(entry.sequence),
+          messageID: "\(subject).\(value).after.\(entry.sequence)",
+          isRemoval: false, on: executor, reply: executor.confine(written))
+      })
   }
 
   func remove(_ pool: PoolID, reply: @escaping LogCallback<Void>) {

@@ -4,7 +4,9 @@ import Synchronization
 import Wire
 
 /// A shard's state is known only after it is opened here, so `recovered` is empty and only the owner can read.
-public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, RelocatingStore {
+public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, RelocatingStore,
+  SweepingStore
+{
   private let logs: any ReplicatedLogs
   private let options: JetStreamOptions
   private let loops: [Confined<StoreLoop>]
@@ -204,6 +206,11 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
     loop.executor.execute {
       PoolRetirement(loop.value.context, run: loop.value.random.next()).survey(reply: reply)
     }
+  }
+
+  package func makeSweep(isInCatalog: @escaping @Sendable (ShardID) -> Bool) -> Sweep {
+    let sweep = Confined(PoolSweep(loops[0], isInCatalog: isInCatalog), to: loops[0].executor)
+    return { reply in sweep.executor.execute { sweep.value.advance(reply: reply) } }
   }
 
   private func run(

@@ -245,8 +245,12 @@ final class ShardLocator {
           reply: onLocalSuccess(else: reply) { [self] isRegistered in
             guard isRegistered else { return reply(.success(())) }
             guard let pool = pooled?.pool else { return unregister(.success(())) }
-            logs.purgeAll(
-              pool.log, subject: pool.subject(of: log), on: executor, reply: unregister)
+            let purge: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
+              logs.purgeAll(
+                pool.log, subject: pool.subject(of: log), on: executor, reply: unregister)
+            }
+            guard context.relocations.isEnabled else { return purge(.success(())) }
+            context.registry.noteDeletion(in: pool, reply: purge)
           })
       })
   }

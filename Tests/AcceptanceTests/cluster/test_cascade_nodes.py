@@ -1,16 +1,10 @@
 """A cascade that one node receives reaches the resources of all nodes."""
 
 from asking import is_whole, until
-from pooled import new_cluster
+from pooled import PREFIX, SMALL_POOLS, ModelStream, NodeClient, log_bytes, metric, nats, new_cluster, restart
 from support.consumers import settle, subscribe, take
-from support.erased_stream import AT_ONCE
+from support.erased_stream import AT_ONCE, ErasedStream, file_contents, leave_copies_in_deleted_resources
 from support.query_api import append, create, rows, wait_for_records
-from support.server import Server
-
-
-class NodeClient(Server):
-    def __init__(self, node):
-        self.port, self.tls = node.port, None
 
 
 def test_each_owner_does_its_part_of_a_cascade():
@@ -40,3 +34,31 @@ def test_each_owner_does_its_part_of_a_cascade():
             return {one["reason"] for page in pages for one in page.get("items", [{"reason": "unavailable"}])}
 
         until(lambda: stored_reasons() == {"bob", "erased"}, "every journal is written again")
+
+
+def test_a_cascade_retires_only_the_pools_that_can_have_deleted_resources():
+    with new_cluster(*AT_ONCE, *SMALL_POOLS) as cluster:
+        [node] = cluster.start().nodes
+        # A stream with two shards has no pool, so its own erasure retires none.
+        people = ErasedStream(NodeClient(node), shards=2)
+        neighbours = [ModelStream(node, f"neighbour{number}") for number in range(3)]
+        # The first pools do not track deletions, and the later ones do until the registry is lost.
+        for key, loses_registry in [("ada", False), ("cleo", False), ("eve", True)]:
+            for neighbour in neighbours:
+                neighbour.append(node)
+            leave_copies_in_deleted_resources(people, key)
+            until(lambda: metric(node, "pool_pending_purges") == 0, "the deleted shards are purged")
+            if loses_registry:
+                node.kill()
+                assert nats(cluster, f"DELETE.{PREFIX}made")["success"]
+                restart(cluster, node)
+            pools = set(log_bytes(cluster, "pool"))
+            people.wait_done(people.erase(key, cascade=True))
+            assert pools - set(log_bytes(cluster, "pool"))
+            assert people.traces(file_contents(cluster["s1"].data)) == []
+        pools = set(log_bytes(cluster, "pool"))
+        people.wait_done(people.erase("bob", cascade=True))
+        assert pools <= set(log_bytes(cluster, "pool"))
+        people.check()
+        for neighbour in neighbours:
+            neighbour.check(node)

@@ -8,7 +8,7 @@ from support.backups import take
 from support.cli import Cli
 from support.consumers import subscribe
 from support.data_files import data, tool
-from support.erased_stream import AT_ONCE, ErasedStream
+from support.erased_stream import AT_ONCE, ErasedStream, leave_copies_in_deleted_resources
 from support.monitoring import conforming
 from support.polling import until
 from support.query_api import create, wait_for
@@ -117,19 +117,33 @@ def test_a_cascade_is_incomplete_if_any_unfinished_part_is_deleted(fresh, tmp_pa
     assert final_status(people, cascade(people))["state"] == "done"
 
 
-@pytest.mark.parametrize("waits", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_a_cascade_waits_for_a_journal_that_was_deleted_just_before(fresh, waits):
-    server = fresh(*AT_ONCE).start()
-    people, _ = with_dead_letters(server)
-    other = ErasedStream(server, "other")
-    assert server.request("DELETE", "/v1/subscriptions/worker").status == 204
-    erasure = cascade(people)
-    other.wait_done(cascade(other))
-    people.wait_done(people.erase("bob"))
-    [reason] = people.status(erasure)["waiting_for"]
-    assert "deleted resource" in reason
-    if waits:
-        people.wait_done(erasure)
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_a_cascade_removes_the_bytes_of_resources_that_were_deleted_before(fresh, is_restarted):
+    server = fresh("--loops", "4", *(() if is_restarted else AT_ONCE)).start()
+    people = ErasedStream(server)
+    leave_copies_in_deleted_resources(people, "ada")
+    erasure = people.erase("ada", cascade=True)
+    if is_restarted:
+        assert "deleted resources" in str(people.status(erasure)["waiting_for"])
+        assert "deleted resources" not in str(people.status(people.erase("eve"))["waiting_for"])
+        until(lambda: b"millrace_erasure_pending_sweeps 1" in server.get("/metrics").body)
+        restart(server, *AT_ONCE)
+    people.wait_done(erasure)
+    assert people.traces() == []
+    people.check()
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_restore_names_a_dead_letter_stream_that_the_cascade_did_not_reach(fresh, tmp_path, is_deleted):
+    server = fresh().start()
+    people, dead = with_dead_letters(server)
+    take(server, tmp_path / "backup.tar")
+    if is_deleted:
+        delete(dead)
+    cascade(people)
+    assert tool("erasures", "export", tmp_path / "list.json", "--url", server.url).returncode == 0
+    done = tool("restore", tmp_path / "backup.tar", "--data", data(fresh()), "--erasure-list", tmp_path / "list.json")
+    assert done.returncode == 0 and ("dead-letter streams: dead." in str(done)) == is_deleted
 
 
 @pytest.mark.parametrize(("flags", "before", "after"), [(AT_ONCE, "done", "done"), ((), "removing", "incomplete")])

@@ -8,8 +8,9 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from support.consumers import settle, subscribe, take
 from support.polling import until
-from support.query_api import wait_for
+from support.query_api import wait_for, wait_for_records
 from support.server import Server, files_under
 
 ENVELOPE = {"Content-Type": "application/vnd.millrace.records+json"}
@@ -57,10 +58,10 @@ class ErasedStream:
         self.call("POST", f"/shards/{shard}:trim", {"before": str(before)})
         self.earliest[shard] = max(before, self.earliest[shard])
 
-    def erase(self, *keys: str) -> str:
+    def erase(self, *keys: str, **options: Any) -> str:
         """Returns the ID of the erasure."""
         self.erased |= {record["headers"]["tag"] for shard in self.records for record in shard if record["key"] in keys}
-        return self.call("POST", ":erase", {"keys": keys})["erasure"]["id"]
+        return self.call("POST", ":erase", {"keys": keys, **options})["erasure"]["id"]
 
     def status(self, erasure: str) -> dict[str, Any]:
         return self.call("GET", f"/erasures/{erasure}")
@@ -107,6 +108,19 @@ class ErasedStream:
         return [
             name for name, data in (file_contents(self.server.directory) if contents is None else contents)
             if b"tag-" in data and self.erased & {tag.decode() for tag in re.findall(rb"tag-[\w-]+\.", data)}]
+
+
+def leave_copies_in_deleted_resources(stream: ErasedStream, key: str) -> None:
+    """Appends a record that a subscription's journal and a dead-letter stream then quote, and deletes those two."""
+    server = stream.server
+    server.create("dead")
+    subscribe(server, "worker", stream.name, start="tail", dead_letter={"stream": "dead"})
+    stream.append(key, "bob")
+    settle(server, "worker", term=[
+        {"ack_id": one["ack_id"], "reason": one["record"]["value"]} for one in take(server, "worker", 2)])
+    wait_for_records(server, "dead", 2)
+    for path in ("subscriptions/worker", "streams/dead"):
+        assert server.request("DELETE", f"/v1/{path}").status == 204
 
 
 def wait_done(server: Server, erasure: str) -> None:

@@ -60,6 +60,8 @@ package struct ErasureReplay: Sendable {
   private var unfinished: Set<String> = []
   /// The labels of the readers whose state can keep erased keys.
   private var untouched: Set<String> = []
+  /// The names of the dead-letter streams that can keep erased keys.
+  private var untouchedDeadLetters: Set<String> = []
   /// The erasures that became pending, by the incarnation of their stream.
   private var hidden: [UInt64: [StreamErasures.Pending]] = [:]
   /// The names of the streams and views in which erasures became pending.
@@ -84,6 +86,7 @@ package struct ErasureReplay: Sendable {
       try await apply(
         inStates[ListedErasure.Identity(of: reader.document)] ?? [], to: reader, target)
     }
+    try await findUntouchedDeadLetters(listed: missing, target)
     // A store without query state has lost its other journals too.
     if target.hasQueryState, !affected.isEmpty, case let times = missing.map(\.requestedAt),
       let first = times.min(), let last = times.max()
@@ -95,6 +98,30 @@ package struct ErasureReplay: Sendable {
     // The erasures of resources that this store lacks are listed too, because an older backup may have those.
     let skipped = unfinished.union(incomplete)
     try await target.list(missing.filter { !skipped.contains($0.key) })
+  }
+
+  /// The list lacks a dead-letter stream if the erasure was no cascade, or if the stream had been deleted before it.
+  private mutating func findUntouchedDeadLetters(
+    listed: [ListedErasure], _ target: some ErasureTarget
+  )
+    async throws
+  {
+    guard !hidden.isEmpty else { return }
+    var sources: [String?: Set<UInt64>] = [:]
+    for record in try await target.records(in: StoredSubscription.bucket) {
+      let spec = try StoredSubscription(name: record.key, decoding: record.value).spec
+      sources[spec.deadLetter, default: []].insert(spec.streamIncarnation)
+    }
+    for record in try await target.records(in: StoredConnector.bucket) {
+      let spec = try StoredConnector(name: record.key, decoding: record.value).spec
+      sources[spec.deadLetter, default: []].formUnion(spec.streams.map(\.incarnation))
+    }
+    let byName = Dictionary(grouping: listed.filter { $0.kind == .stream }, by: \.name)
+    for case (let name?, let incarnations) in sources {
+      let covered = Set((byName[name] ?? []).flatMap(\.keys).map(\.hash))
+      let erased = incarnations.flatMap { hidden[$0] ?? [] }.flatMap(\.keys).map(\.hash)
+      if !covered.isSuperset(of: erased) { untouchedDeadLetters.insert(name) }
+    }
   }
 
   /// A backup of an earlier release has no list ID, so a stream that both have is proof too.
@@ -267,6 +294,14 @@ package struct ErasureReplay: Sendable {
         Erased keys can still be in the state of these resources, which can also serve them: \
         \(untouched.sorted().joined(separator: ", ")). Repeat the erasures of their input streams \
         with `millrace streams erase --cascade`, and those of single rows.
+        """)
+    }
+    if !untouchedDeadLetters.isEmpty {
+      warnings.append(
+        """
+        Erased keys can still be in these dead-letter streams: \
+        \(untouchedDeadLetters.sorted().joined(separator: ", ")). Erase the keys there with \
+        `millrace streams erase --cascade`.
         """)
     }
     if !retracting.isEmpty {

@@ -123,6 +123,7 @@ private struct LiveErasureTarget: ErasureTarget {
   func cleanJournals(of streams: [StoredStream], origin: ErasureOrigin, requestedAt: Timestamp)
     async throws
   {
+    if let error = await engine.requestSweep(for: origin) { throw error }
     for stream in try streams.map(live) {
       let users =
         engine.catalog.users(of: stream, .subscription)

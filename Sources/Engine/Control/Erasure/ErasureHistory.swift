@@ -138,11 +138,9 @@ extension Engine {
     of entry: some DirectoryEntry, on executor: any Executor, reply: @escaping CatalogReply<Void>
   ) {
     if let owner = entry as? any JournaledReader {
-      noteDeletion(ofJournalOf: owner)
       return erasureHistories.save(ErasureHistory(ofJournalOf: owner), on: executor, reply: reply)
     }
     guard let stream = entry as? Stream else { return reply(.success(())) }
-    if let view = stream.view { noteDeletion(ofJournalOf: view) }
     let saved: CatalogReply<Void> = onSuccess(else: reply) { [self] _ in
       saveErasures(of: stream, on: executor, reply: reply)
     }

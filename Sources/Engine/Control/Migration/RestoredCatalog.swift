@@ -149,6 +149,11 @@ extension RestoredCatalog: ErasureTarget {
   func cleanJournals(of streams: [StoredStream], origin: ErasureOrigin, requestedAt: Timestamp)
     throws
   {
+    // A cluster is restored into new logs, but the files of a single server can have frames of deleted shards.
+    if !isForCluster {
+      changes[PendingSweeps.bucket, default: [:]][PendingSweeps.key(of: origin)] =
+        Feature.markerValue
+    }
     let incarnations = Set(streams.map(\.incarnation))
     for record in records(in: StoredSubscription.bucket) {
       var subscription = try StoredSubscription(name: record.key, decoding: record.value)

@@ -226,7 +226,7 @@ final class DeadLetterWriter {
     }
     let (serials, index) = (part.entries.map(\.undeliverable.serial), part.shard.index)
     owner.deadLetterAppendsInFlight += 1
-    session.engine.append(draft, to: part.shard, if: .none, on: owner.executor) {
+    session.engine.append(deadLetters: draft, to: part.shard, on: owner.executor) {
       [reserved] result in
       withExtendedLifetime(reserved) {}
       let (writer, batch) = state.value

@@ -36,9 +36,8 @@ struct CascadeRun {
     for step in plan.steps.dropFirst() { try await run.perform(step) }
     // The records that were in flight around a cycle have arrived by now.
     for step in plan.steps where step.isInCycle { _ = try await run.erase(in: step.stream) }
-    let asked = await request.askNodes(.forgetRejections(plan.steps.map(\.stream.name)))
-    if !asked.missing.isEmpty { run.failures.append("A node has not responded.") }
-    request.engine.deletedJournals.include(in: run.origin, streams: plan.steps.map(\.stream.name))
+    await run.askNodes(.forgetRejections(plan.steps.map(\.stream.name)))
+    run.note(await request.engine.requestSweep(for: run.origin), in: "deleted resources")
     let id = run.origin.id
     if run.failures.isEmpty {
       let closed: Result<Stream, CatalogError> = await request.wait {
@@ -118,11 +117,17 @@ struct CascadeRun {
           }
         )
       })
-    for case let subscription as Subscription in step.journals {
-      await waitForDeadLetters(in: subscription.spec.deadLetter, from: subscription.producer)
+    let deadLetters = step.journals.compactMap { owner -> String? in
+      (owner as? Subscription)?.spec.deadLetter ?? (owner as? Connector)?.spec.deadLetter
     }
-    for case let connector as Connector in step.journals {
-      await waitForDeadLetters(in: connector.spec.deadLetter, from: Engine.barrierProducer)
+    await waitForDeadLetters(in: Set(deadLetters).sorted())
+  }
+
+  private nonisolated(nonsending) mutating func askNodes(_ question: NodeQuestion) async {
+    for node in await request.askNodes(question).missing.keys.sorted() {
+      let name = request.access.scopes.allow(.monitoring) ? "Node \(node)" : "A node"
+      let failure = "\(name) has not responded, or runs an earlier version."
+      if !failures.contains(failure) { failures.append(failure) }
     }
   }
 
@@ -210,19 +215,17 @@ struct CascadeRun {
   }
 
   /// A reader sends no dead letter of an erased record, but one that it sent before may not be durable yet.
-  private nonisolated(nonsending) mutating func waitForDeadLetters(
-    in name: String?, from producer: String
-  )
-    async
-  {
-    guard let target = name.flatMap(engine.stream(named:)) else { return }
+  private nonisolated(nonsending) mutating func waitForDeadLetters(in names: [String]) async {
+    guard !names.isEmpty else { return }
+    await askNodes(.awaitDeadLetters(names))
+    // An append that has failed for its sender can still be queued in its shard.
     let (engine, executor) = (engine, executor)
     await perform(
-      target.shards.map { shard -> Part in
+      names.compactMap(engine.stream(named:)).flatMap(\.shards).map { shard -> Part in
         (
-          "stream \(target.name)",
+          "stream \(shard.streamName ?? "")",
           { reply in
-            engine.claimProducer(producer, epoch: 0, in: shard, on: executor) {
+            engine.claimProducer(Engine.barrierProducer, epoch: 0, in: shard, on: executor) {
               reply($0.map { _ in }.mapError { CatalogError($0) })
             }
           }

@@ -27,8 +27,8 @@ struct CascadeStatus {
 
   var unfinishedIDs: [UInt64] { Array(reasons.keys) }
 
-  /// The catalog must be at least as new as `history`, or the parts of a cascade that has just closed can be missing.
-  init(of history: ErasureHistory, _ request: Request) {
+  /// The catalog and `sweeps` must be at least as new as `history`, or a cascade that has just closed can lack parts.
+  init(of history: ErasureHistory, sweeps: PendingSweeps, _ request: Request) {
     self.history = history
     let nextStep =
       history.stream != nil
@@ -38,7 +38,13 @@ struct CascadeStatus {
       reasons[id] = ["The cascade has not reached every resource. \(nextStep)"]
     }
     var listed: [UInt64: Set<String>] = [:]
-    for part in Self.parts(visibleTo: request.access.scopes, request.loop.gateway) {
+    let waiting = sweeps.origins
+    let sweep = Part(
+      origins: waiting, subject: "deleted resources",
+      reason: sweeps.obstacle
+        ?? "Any bytes that they have left are removed with the next batch (--erase-interval).",
+      isVisible: true, replayed: waiting.compactMap(\.replayedThrough))
+    for part in [sweep] + Self.parts(visibleTo: request.access.scopes, request.loop.gateway) {
       if !part.replayed.isEmpty { replayedParts.append(part) }
       let text = part.text
       for origin in part.origins where origin.stream == history.incarnation {
@@ -121,10 +127,7 @@ struct CascadeStatus {
         reason: "The records are being removed from the bucket. Failures are listed as problems.",
         isVisible: scopes.maySee(stream: name), replayed: replayed)
     }
-    let deletedJournals = Part(
-      origins: engine.deletedJournals.waitingCascades, subject: "a deleted resource",
-      reason: "Its journal is removed within a minute of the deletion.", isVisible: true)
-    return streams + deleted + states + journals + [deletedJournals]
+    return streams + deleted + states + journals
   }
 
   // MARK: Monitoring
@@ -142,6 +145,10 @@ struct CascadeStatus {
         "millrace_erasure_pending_journals", .gauge,
         "Subscriptions and connectors whose journals may still quote erased records.",
         value: Double(engine.catalog.cleanups.pending.count)),
+      MetricSample(
+        "millrace_erasure_pending_sweeps", .gauge,
+        "Cascading erasures that wait for this node to remove the bytes of deleted resources.",
+        value: Double(engine.deletionSweeper.ownRequests.origins.count)),
     ]
   }
 
@@ -176,6 +183,24 @@ struct CascadeStatus {
         nextStep: "Fix the reported cause. The removal then continues automatically.")
     }
     return open + journals
+  }
+
+  static func overdueSweeps(
+    on node: NodeID, _ engine: Engine, removalTimeMax: Duration, now: Timestamp
+  )
+    -> [HealthProblem]
+  {
+    let sweeps = engine.deletionSweeper.ownRequests
+    guard let since = sweeps.since, let obstacle = sweeps.obstacle,
+      now - since > engine.settings.eraseInterval + removalTimeMax
+    else { return [] }
+    return [
+      HealthProblem(
+        kind: .erasureStuck, severity: .warning,
+        resource: .init(kind: .node, name: node.text), since: since,
+        message: "A cascade waits for the bytes of deleted resources to be removed. \(obstacle)",
+        nextStep: "Fix the reported cause. The removal then continues automatically.")
+    ]
   }
 }
 

@@ -40,13 +40,14 @@ enum ErasureHandlers {
       let id = try await CascadeRun.erase(keys, by: plan, request)
       let current = engine.catalog.stream(named: stream.name, incarnation: stream.incarnation)
       response["erasure"] = .object(
-        try await ErasureReports(of: current ?? stream, request).find(id))
+        try await ErasureReports.load(of: current ?? stream, isCascade: true, request).find(id))
     } else {
       let receipt = try await request.change(.stream) {
         engine.erase(keys: keys, in: stream, on: request.executor, reply: $0)
       }
       response["erasure"] = .object(
-        try await ErasureReports(of: receipt.stream, request).find(receipt.id))
+        try await ErasureReports.load(of: receipt.stream, isCascade: false, request).find(
+          receipt.id))
     }
     if let plan { response["plan"] = .array(plan.documents) }
     let coverage = plan?.coverage

@@ -13,7 +13,8 @@ struct ErasureReports {
     return "A \(subject) was deleted before its erased records were removed, so the removal cannot "
       + "be confirmed. "
       + (engine.isClustered
-        ? "The bytes can remain in the NATS pool that it shared with other streams."
+        ? "The bytes can remain in the NATS pool that it shared with other streams, until any "
+          + "later cascade is done."
         : "The server removes a deleted \(subject) from all of its files within a minute.")
   }
 
@@ -21,11 +22,28 @@ struct ErasureReports {
   /// Newest first, and never empty.
   private let incarnations: [(history: ErasureHistory, cascades: CascadeStatus)]
 
-  init(of stream: Stream, _ request: Request) { self.init([ErasureHistory(of: stream)], request) }
+  /// - Parameter isCascade: False if the caller only asks about an erasure that is not a cascade.
+  nonisolated(nonsending) static func load(of stream: Stream, isCascade: Bool, _ request: Request)
+    async throws(Problem) -> ErasureReports
+  {
+    if isCascade { try await request.catchUpWithCatalog() }
+    let sweeps = isCascade ? try await pendingSweeps(request) : PendingSweeps()
+    return ErasureReports([ErasureHistory(of: stream)], sweeps, request)
+  }
 
-  private init(_ histories: [ErasureHistory], _ request: Request) {
+  private init(_ histories: [ErasureHistory], _ sweeps: PendingSweeps, _ request: Request) {
     self.request = request
-    incarnations = histories.map { ($0, CascadeStatus(of: $0, request)) }
+    incarnations = histories.map { ($0, CascadeStatus(of: $0, sweeps: sweeps, request)) }
+  }
+
+  private nonisolated(nonsending) static func pendingSweeps(_ request: Request)
+    async throws(Problem) -> PendingSweeps
+  {
+    do {
+      return try await request.engine.pendingSweeps()
+    } catch {
+      throw Problem(.catalogFailed, "The status of the cascades cannot be read: \(error)")
+    }
   }
 
   /// - Throws: `stream_not_found` if the stream of the path neither exists nor has left erasures.
@@ -40,7 +58,7 @@ struct ErasureReports {
       histories.insert(ErasureHistory(of: live), at: 0)
     }
     guard !histories.isEmpty else { throw Problem(missing: .stream, name) }
-    return ErasureReports(histories, request)
+    return ErasureReports(histories, try await pendingSweeps(request), request)
   }
 
   /// Returns the deleted streams and views that had the name in the path, newest first.

@@ -154,13 +154,6 @@ actor JournalCleaner {
   }
 }
 
-/// Returns the value that `operation` replies with. The operation must reply exactly once, on any thread.
-nonisolated(nonsending) func awaitReply<Value: Sendable>(
-  _ operation: (@escaping @Sendable (Value) -> Void) -> Void
-) async -> Value {
-  await withCheckedContinuation { continuation in operation { continuation.resume(returning: $0) } }
-}
-
 extension Gateway {
   /// Call this after the webhooks, connectors and queries have been attached.
   package func startCleaningJournals() {

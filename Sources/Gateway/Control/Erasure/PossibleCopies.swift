@@ -82,7 +82,8 @@ struct PossibleCopies {
       case .httpCaches: "Purge proxies and CDNs, which can keep pages of records for a year."
       case .backups:
         "Delete earlier backups and exports. A restore can repeat the erasure from the bucket, or "
-          + "from the list that millrace erasures export saves."
+          + "from the list that millrace erasures export saves. The bucket keeps the objects of "
+          + "deleted streams for backups, for up to twice --tier-delete-after."
       }
     }
 
@@ -158,7 +159,10 @@ struct PossibleCopies {
       documents.append(
         Kind.deadLetters.document(
           nextStep: "If appends name a stream in dead_letter, erase the key there too. A dead "
-            + "letter whose key could not be read has none, and stays until it is trimmed."))
+            + "letter whose key could not be read has none, and stays until it is trimmed. Also "
+            + "erase the key in former dead-letter streams and in the outputs of deleted queries. "
+            + "Delete the subscriptions of deleted streams, which millrace problems lists, because "
+            + "their failure reasons can quote records."))
     }
     return documents + [Kind.httpCaches.document(), Kind.backups.document()]
   }

@@ -89,7 +89,7 @@ final class NodeProblems: Sendable {
           finish(
             Findings(
               problems: healths.flatMap { $0.problems(now: now) } + connectorProblems
-                + checkQueries(gateway) + StreamHealth.problems(in: engine, now: now),
+                + checkQueries(gateway) + StreamHealth.problems(in: gateway, now: now),
               unknown: unknown.map(\.subscription.name)),
             validUntil: gateway.clock.monotonic + max(lifetime, .milliseconds(500)))
         }

@@ -14,6 +14,8 @@ enum NodeQuestion: Sendable {
   case streamRejections(String, generation: UInt64?)
   /// Asks the node to forget the error messages of the streams' rejected appends, which can quote records.
   case forgetRejections([String])
+  /// Asks the node to respond once the dead letters that it has built for the streams are appended.
+  case awaitDeadLetters([String])
   /// Asks when each of the inboxes last accepted an event.
   case inboxesAccepted([String])
   /// Asks for the statistics of those of the subscriptions that the node owns.
@@ -38,6 +40,7 @@ enum NodeQuestion: Sendable {
       case .streamRejections(let name, let generation):
         ["stream_rejections": .string(name), "generation": .string(generation?.description ?? "")]
       case .forgetRejections(let names): ["forget_rejections": .array(names.map(JSONValue.string))]
+      case .awaitDeadLetters(let names): ["await_dead_letters": .texts(names)]
       case .inboxesAccepted(let names): ["inboxes_accepted": .array(names.map(JSONValue.string))]
       // An older node would reject the question if it had the scope `streams:erase`.
       case .problems(let scopes):
@@ -69,6 +72,8 @@ enum NodeQuestion: Sendable {
         name, generation: document["generation"]?.asString.flatMap { UInt64($0) })
     } else if let names = document["forget_rejections"]?.asTexts {
       self = .forgetRejections(names)
+    } else if let names = document["await_dead_letters"]?.asTexts {
+      self = .awaitDeadLetters(names)
     } else if let names = document["inboxes_accepted"]?.asTexts {
       self = .inboxesAccepted(names)
     } else if let all = document["subscriptions"]?.asArray {
@@ -102,6 +107,8 @@ enum NodeQuestion: Sendable {
     case .forgetRejections(let names):
       StreamRejections.forgetDetails(of: names, gateway)
       reply([:])
+    case .awaitDeadLetters(let names):
+      gateway.engine.waitForDeadLetters(to: Set(names)) { reply([:]) }
     case .inboxesAccepted(let names): reply(InboxHealth.localAcceptances(of: names, gateway.engine))
     case .unreadableShards(let scopes):
       gateway.engine.settings.background { reply(ShardHealth.answer(for: scopes, gateway)) }

@@ -6,13 +6,15 @@ enum StreamHealth {
   /// How long the removal of erased bytes may take once nothing holds it back. It allows for one upload interval.
   private static let removalTimeMax = Duration.seconds(2 * 3600)
 
-  static func problems(in engine: Engine, now: Timestamp) -> [HealthProblem] {
+  static func problems(in gateway: Gateway, now: Timestamp) -> [HealthProblem] {
+    let (engine, node) = (gateway.engine, gateway.cluster.report.node)
     // Only the owner of a stream's first shard reports its erasures.
     let erasing = engine.streamsWithPendingErasures.filter {
       engine.home(of: $0.shards[0]) == .here
     }
     return tierFailures(in: engine) + erasing.compactMap { stuckErasure(of: $0, engine, now: now) }
       + CascadeStatus.problems(in: engine, removalTimeMax: removalTimeMax, now: now)
+      + CascadeStatus.overdueSweeps(on: node, engine, removalTimeMax: removalTimeMax, now: now)
   }
 
   /// Returns one problem for each stream, with its most serious failure on this node.

@@ -213,7 +213,7 @@ package final class SinkDeadLetters {
       let confined = Confined(self, to: executor)
       appendsInFlight += 1
       engine.append(
-        builder.finish(), to: stream.shards[shard % stream.shards.count], if: .none, on: executor
+        deadLetters: builder.finish(), to: stream.shards[shard % stream.shards.count], on: executor
       ) {
         withExtendedLifetime(hold) {}
         if case .failure(let error) = $0 { confined.value.fail("\(error)") }

@@ -35,6 +35,7 @@ package enum ScrubFailure: Error {
   case backupRunning
   case checkpointsFailing(lastFailure: String)
   case walNotOverwritten
+  case sweeping
   case diskFull
   case rewriteFailed(DiskError)
   case deleteFailed(DiskError)
@@ -68,6 +69,7 @@ extension ScrubFailure: CustomStringConvertible {
     case .backupRunning: "A backup is reading the files. The removal continues when it ends."
     case .checkpointsFailing(let lastFailure): "Checkpoints are failing: \(lastFailure)."
     case .walNotOverwritten: "A write-ahead log file cannot be overwritten. Check the disk."
+    case .sweeping: "Their bytes are being removed from the files."
     case .diskFull: "The disk has no space for a copy of a segment. Free disk space."
     case .rewriteFailed(let error): "A segment cannot be rewritten: \(error)."
     case .deleteFailed(let error): "A file cannot be deleted: \(error)."

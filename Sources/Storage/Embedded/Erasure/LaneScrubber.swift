@@ -71,7 +71,7 @@ final class LaneScrubber {
 
   func forget(_ shard: ShardID) { progress[shard] = nil }
 
-  private var obstacle: ScrubFailure? {
+  var obstacle: ScrubFailure? {
     if lane.isClosing { return .storeClosing }
     if lane.backup.retained != nil || lane.backup.isTakingSnapshot {
       return .backupRunning

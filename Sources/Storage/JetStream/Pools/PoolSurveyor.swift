@@ -132,10 +132,11 @@ final class PoolSurveyor {
   ) {
     var found: [UInt64: [PoolID]] = [:]
     for copy in copies { found[copy.shard.rawValue] = [] }
-    let run = random.next()
+    var clean: Set<PoolID> = []
+    let (run, tracksDeletions) = (random.next(), context.relocations.isEnabled)
     let addPools: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
       inBatches(unregistered[...], reply: reply) { [self] in
-        context.registry.add($0, run: run, reply: $1)
+        context.registry.add($0, isClean: clean.contains($0), run: run, reply: $1)
       }
     }
     let addShards: LogCallback<Void> = onLocalSuccess(else: reply) { [self] in
@@ -148,6 +149,7 @@ final class PoolSurveyor {
         of: pool.log, listing: pool.allSubjects, on: executor,
         reply: executor.confine(else: done) { usage in
           for shard in usage.numbers { found[shard, default: []].append(pool) }
+          if tracksDeletions, usage.lastSequence == 0 { clean.insert(pool) }
           done(.success(()))
         })
     }

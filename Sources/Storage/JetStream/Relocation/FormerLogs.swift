@@ -81,6 +81,9 @@ struct FormerLogs {
 
   /// Removes all logs of a deleted shard, and its subjects in `pools`.
   func removeAll(in pools: [PoolID], reply: @escaping LogCallback<Void>) {
-    find(in: pools, reply: onLocalSuccess(else: reply) { remove($0.places, reply: reply) })
+    let noted: LogCallback<Void> = onLocalSuccess(else: reply) {
+      find(in: pools, reply: onLocalSuccess(else: reply) { remove($0.places, reply: reply) })
+    }
+    inBatches(pools[...], reply: noted) { context.registry.noteDeletion(in: $0, reply: $1) }
   }
 }

@@ -16,6 +16,10 @@ enum RelocationStatus: Error {
   case missingRecords(before: Offset)
   case replicasBehind(log: String, servers: [String])
   case poolInUse(PoolID, shards: [ShardID])
+  /// The text has full sentences.
+  case needsUpgrade(String)
+  case unusedLog(String)
+  indirect case sweeping(RelocationStatus, poolsLeft: Int)
 }
 
 extension RelocationStatus: CustomStringConvertible {
@@ -44,9 +48,16 @@ extension RelocationStatus: CustomStringConvertible {
       "The log \(log) is not deleted while a replica is unreachable or behind, because that NATS "
         + "server could keep its files. Check \(servers.joined(separator: ", "))."
     case .poolInUse(let pool, let shards):
-      "The log \(pool.log.text) is deleted once its other shards have been copied out of it. "
-        + "Shards left: \(shards.count)"
+      "The log \(pool.log.text) in NATS is deleted once its other shards have been copied out of "
+        + "it. Shards left: \(shards.count)"
         + (shards.first.map { ", such as the shard with the ID \($0)." } ?? ".")
+    case .needsUpgrade(let reason): reason
+    case .unusedLog(let log):
+      "NATS still has the log \(log), which no resource uses. A running backup postpones its "
+        + "deletion. If it stays for an hour without one, delete the NATS stream whose name ends "
+        + "with _\(log)."
+    case .sweeping(let status, let count):
+      status.description + (count > 0 ? " Pools left to check: \(count)." : "")
     }
   }
 }
