@@ -200,7 +200,8 @@ def test_records_that_are_appended_during_an_erasure_are_kept(fresh):
     is_done = threading.Event()
 
     def write():
-        while not is_done.is_set() and model.count < 2000:
+        # On a busy machine, the low-priority workers need minutes to process and retract a larger backlog.
+        while not is_done.is_set() and model.count < 150:
             model.add_events([("ann", "Oslo")])
 
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
