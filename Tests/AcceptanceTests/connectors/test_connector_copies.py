@@ -1,10 +1,13 @@
 """A destination equals its input, or a problem says why not and offers an action."""
 
+import concurrent.futures
+import itertools
 import json
 import os
 import random
 import shutil
 import signal
+import threading
 
 import pytest
 
@@ -98,6 +101,30 @@ def test_a_destination_of_a_view_starts_with_its_rows(server, export):
     put(server, (2, 0), (4, 4))
     copy.expect((1, 5), (4, 4))
     assert not problems_of(server, "copied", "appended", "overwritten")
+
+
+def test_an_overwrite_ends_although_its_view_changes_meanwhile(server, export):
+    # The sink and the view's stream then share an event loop, on which callbacks run inline.
+    server.stop()
+    server.arguments += ["--loops", "1"]
+    server.start()
+    create(server, "views", "latest", "SELECT id, max(n) AS n FROM items GROUP BY id", tables=["items"])
+    put(server, *((key, 0) for key in range(200)))
+    rows(server, "latest")
+    versions = itertools.count(1)
+
+    def change_until(is_done):
+        while not is_done.is_set():
+            put(server, (0, next(versions)))
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(change_until, is_done := threading.Event())
+        try:
+            copy = export("latest", mode="overwrite", schedule="once", where="id > 0")
+            copy.expect(*((key, 0) for key in range(1, 200)))
+        finally:
+            is_done.set()
+        writer.result()
 
 
 def test_overwrite_replaces_the_table_after_a_reset_a_new_filter_and_without_records(server, export):

@@ -79,6 +79,14 @@ package final class SinkInput {
     }
   }
 
+  /// Calls `wake` once, never within this call, when `next` may have more. That never happens after a snapshot that
+  /// ends the input, although the stream may have later records.
+  func wait(_ wake: @escaping () -> Void) {
+    guard snapshot?.endsInput != true else { return }
+    let wake = Confined(wake, to: services.executor)
+    reader.wait { wake.executor.execute { wake.value() } }
+  }
+
   /// Moves the position to `end`, which is within the batch or at its end.
   func advance(_ batch: SinkBatch, to end: Offset) {
     guard batch.isSnapshot else { return reader.seek(batch.source.shard, to: end) }

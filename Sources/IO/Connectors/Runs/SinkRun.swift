@@ -225,7 +225,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
       case .caughtUp:
         isCaughtUp = true
         if position.snapshotAt != nil { hasSkipped = true }
-        reader.wait { [self] in
+        input.wait { [self] in
           isCaughtUp = false
           pump()
         }
