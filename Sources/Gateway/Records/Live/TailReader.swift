@@ -216,6 +216,11 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
         state.history.scan.setStops(shards.map(\.tail))
         return true
       }
+      // A heartbeat can wake a reader that its former tail is about to end, and nothing would end a new tail.
+      guard !hub.isDraining else {
+        end(.stopping)
+        return false
+      }
       let tail = hub.tail(
         of: request.stream, shardIndex: request.shardIndex, mark: request.mark,
         sql: request.liveFilter?.sql)
