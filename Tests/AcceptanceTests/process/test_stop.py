@@ -273,3 +273,14 @@ def test_a_hundred_readers_are_told(fresh):
         assert name == "problem" and document["code"] == "stopping"
         assert events.next() is None
     assert server.process.wait(60) == 0
+
+
+def test_a_heartbeat_during_the_shutdown_does_not_keep_readers_open(fresh):
+    server = fresh("--heartbeat", "100ms", "--loops", "1").start()
+    server.create("s")
+    # The server ends these in many slices, between which a heartbeat is due.
+    readers = [EventReader(server, "/v1/streams/s/records?from=tail") for _ in range(600)]
+    assert {events.next()[0] for events in readers} == {"open"}
+    server.process.send_signal(signal.SIGTERM)
+    assert {events.next()[1]["code"] for events in readers} == {"stopping"}
+    assert server.process.wait(60) == 0
