@@ -10,7 +10,7 @@ import pytest
 
 from asking import is_whole, until
 from nats_proxy import NatsProxy
-from pooled import NodeClient, log_bytes, new_cluster, restart
+from pooled import NodeClient, log_bytes, metric, new_cluster, restart
 from support.buckets import Bucket
 from support.erased_stream import AT_ONCE, ErasedStream, file_contents
 
@@ -123,8 +123,16 @@ def test_every_node_reports_the_parts_that_another_node_has_deleted() -> None:
         path = f"{stream.path}/erasures/{erasure}"
         # Only this node loads the history before the deletions.
         assert "warning" not in others[0].get(path).json
-        for deleted, state in [("/v1/subscriptions/worker", "removing"), (stream.path, "incomplete")]:
+        for deleted in ("/v1/subscriptions/worker", stream.path):
             assert first.request("DELETE", deleted).status == 204
             for node in (*others, first):
                 status = node.get(path).json
-                assert status["state"] == state and "subscription was deleted" in status["warning"]
+                assert status["state"] == "removing" and "subscription was deleted" in status["warning"]
+                assert status.get("stream_deleted", False) == (deleted == stream.path)
+        [reason] = status["waiting_for"]
+        assert "deleted resources" in reason
+        # A deletion that is interrupted on all nodes leaves its shard in the pool for an hour.
+        until(lambda: all(metric(node, "pool_pending_purges") == 0 for node in cluster.nodes), "the shards are purged")
+        cluster.settings += AT_ONCE
+        restart(cluster, *cluster.nodes)
+        until(lambda: all(node.get(path).json.get("state") == "incomplete" for node in (*others, first)), "it ends")
