@@ -10,7 +10,7 @@ from support.backups import take
 from support.connectors import ConnectorServer
 from support.data_files import data, tool
 from support.earlier_release import BEFORE, earlier_release_has, needs_earlier_release
-from support.erased_stream import AT_ONCE, ErasedStream, wait_done
+from support.erased_stream import AT_ONCE, ErasedStream, leave_copies_in_deleted_resources, wait_done
 from support.polling import until
 from support.query_api import append, create, rows, wait_for
 from support.server import PATIENCE
@@ -128,3 +128,19 @@ def test_former_inputs_losses_and_histories_are_ignored(fresh, tmp_path):
     assert "ada" in rows(server, "counts")
     wait_done(server, cascade(server))
     assert "ada" not in rows(server, "counts")
+
+
+def test_a_pending_sweep_continues_after_a_rollback(fresh):
+    server = fresh().start()
+    people = ErasedStream(server)
+    leave_copies_in_deleted_resources(people, "ada")
+    erasure = people.erase("ada", cascade=True)
+    with rolled_back(server):
+        people.append("eve")
+        people.check()
+    assert "deleted resources" in str(people.status(erasure)["waiting_for"])
+    server.stop()
+    server.arguments += AT_ONCE
+    server.start()
+    people.wait_done(erasure)
+    assert people.traces() == []
