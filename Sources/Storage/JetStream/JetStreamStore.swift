@@ -231,16 +231,6 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
     }
   }
 
-  /// Replies on `executor` with the shards that have a NATS stream of their own, or with nil if that is unknown.
-  package func shardsWithOwnLog(
-    on executor: any Executor, reply: @escaping @Sendable (Set<ShardID>?) -> Void
-  ) {
-    logs.names(prefix: ShardLogNames.prefix, on: executor) { result in
-      guard case .success(let names) = result else { return reply(nil) }
-      reply(Set(names.compactMap { ShardLogID($0)?.shard }))
-    }
-  }
-
   /// Verifies the records of one fetch, from an offset below the tail. *(shard's executor; replies there)*
   /// - Parameter previous: The end of the previous scan, which saves a search.
   package func scan(

@@ -66,6 +66,8 @@ public final class ClusterSimulation {
       advance("time passes") { self.world.nanoseconds > discovered }
     }
     makeStreams()
+    let isSweepWaiting = seed.isMultiple(of: 2)
+    if isSweepWaiting { storeWaitingSweep() }
     makeClients()
     for client in clients { client.begin() }
     faultInjector.begin()
@@ -74,7 +76,7 @@ public final class ClusterSimulation {
     faultInjector.end()
     isWindingDown = true
     advance("all nodes recover") { self.faultInjector.isCalm }
-    let isOrphanPurged = plantOrphan()
+    let isOrphanPurged = plantOrphans(expectingDeletedLog: isSweepWaiting)
     advance("everything completes") { self.clients.allSatisfy(\.isSettled) }
     // Requests that clients have abandoned may still be in flight.
     let quiet = world.nanoseconds + Duration.seconds(2).nanoseconds
@@ -133,6 +135,13 @@ public final class ClusterSimulation {
     request(process.engine, process.pickLoop(&random)) { box.value.response = $0 }
     advance(what) { box.value.response != nil }
     return box.value.response
+  }
+
+  private func storeWaitingSweep() {
+    _ = settle("a sweep waits") { engine, loop, reply in
+      engine.meta.put(
+        PendingSweeps.bucket, PendingSweeps.obstacleKey, [1], if: .always, on: loop, reply: reply)
+    }
   }
 
   private func makeStreams() {
@@ -206,9 +215,10 @@ public final class ClusterSimulation {
 
   // MARK: Final checks
 
-  /// Writes to the first pool, if there is one, for a shard ID that is reserved but unused. Returns a function that
-  /// checks whether the message has been purged.
-  private func plantOrphan() -> () -> Bool {
+  /// Writes to the first pool, if there is one, and creates a dedicated log, for reserved but unused shard IDs.
+  /// Returns a function that checks whether the message has been purged and the log is in the expected state.
+  private func plantOrphans(expectingDeletedLog: Bool) -> () -> Bool {
+    let ownLog = "shard_998"
     let (pool, subject, servers) = ("pool_1", "pool.1.999", cluster.servers)
     let planted = Held(Awaited<SimLogServers>())
     servers.executor.execute {
@@ -217,9 +227,13 @@ public final class ClusterSimulation {
       if servers.value.logs["made"]?.last(of: "made.pool.1") != nil {
         _ = servers.value.append(message, to: pool, if: .anything, deduplicatesFirst: true)
       }
+      servers.value.logs[ownLog] = servers.value.logs["meta"].map { .init(settings: $0.settings) }
       planted.value.response = servers.value
     }
-    return { planted.value.response.map { $0.logs[pool]?.last(of: subject) == nil } ?? false }
+    return {
+      guard let logs = planted.value.response?.logs else { return false }
+      return logs[pool]?.last(of: subject) == nil && (logs[ownLog] == nil) == expectingDeletedLog
+    }
   }
 
   private func awaitTier() {

@@ -5,7 +5,8 @@ import Wire
 /// The contents of the bucket `erasure-sweeps` (docs/dev/formats.md).
 package struct PendingSweeps: Sendable {
   package static let bucket = "erasure-sweeps"
-  fileprivate static let obstacleKey = "obstacle"
+  /// The entry exists while a sweep waits.
+  package static let obstacleKey = "obstacle"
 
   fileprivate var records: [MetaRecord] = []
   /// The reason that the running sweep has not finished, in full sentences.

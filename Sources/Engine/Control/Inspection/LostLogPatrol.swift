@@ -29,12 +29,12 @@ struct LostLogPatrol: Sendable {
 
   /// Returns the number of shards in the cluster.
   private mutating func runRound() async -> Int {
-    guard let engine, engine.unready == nil, let store = engine.replicatedStore,
+    guard let engine, engine.unready == nil, let pools = engine.pools,
       let index = engine.services.cluster?.shards
     else { return 0 }
     let lane = engine.lanes[0]
     let listed: Set<ShardID>? = await withCheckedContinuation { continuation in
-      store.shardsWithOwnLog(on: lane) { continuation.resume(returning: $0) }
+      pools.shards(in: nil) { continuation.resume(returning: $0.map { Set($0) }) }
     }
     // A log is deleted after its catalog entry, so a catalog that is read later lacks every deleted shard.
     let error: CatalogError? = await withCheckedContinuation { continuation in

@@ -1,13 +1,14 @@
-// Purges the pooled shards that the catalog lacks, which a crash during a creation or deletion leaves behind.
+// Purges the shards that the catalog lacks, which a crash during a creation or deletion leaves behind.
 import Wire
 
-/// The first node of the cluster checks one pool per interval. Confined to the executor of the pools.
+/// The first node of the cluster checks one pool per interval. It checks the dedicated logs only while a cascade waits,
+/// because they block nothing else, and an operator may still want their records. Confined to the pools' executor.
 final class PoolReconciler {
   private weak var engine: Engine?
   private let pools: any LogPools
   private var lastChecked: PoolID?
-  /// When each shard was first found to be absent from the catalog.
-  private var absentSince: [PoolID: [ShardID: Duration]] = [:]
+  /// When each shard was first found to be absent from the catalog. Nil stands for the dedicated logs.
+  private var absentSince: [PoolID?: [ShardID: Duration]] = [:]
 
   init(_ engine: Engine, _ pools: any LogPools) {
     self.engine = engine
@@ -16,24 +17,38 @@ final class PoolReconciler {
 
   func schedule() {
     let reconciler = Confined(self, to: pools.executor)
-    pools.executor.schedule(after: pools.options.surveyEvery) { reconciler.value.checkNextPool() }
+    pools.executor.schedule(after: pools.options.surveyEvery) { reconciler.value.runRound() }
+  }
+
+  private func runRound() {
+    guard let engine, !engine.hasStopped, let cluster = engine.services.cluster else { return }
+    guard cluster.ownerNodes.first == cluster.node else { return schedule() }
+    let reconciler = Confined(self, to: pools.executor)
+    engine.meta.get(PendingSweeps.bucket, PendingSweeps.obstacleKey, on: pools.executor) {
+      guard case .success(.some) = $0 else { return reconciler.value.checkNextPool() }
+      reconciler.value.check(nil) { reconciler.value.checkNextPool() }
+    }
   }
 
   private func checkNextPool() {
-    guard let engine, !engine.hasStopped, let cluster = engine.services.cluster else { return }
     let all = pools.all
-    guard cluster.ownerNodes.first == cluster.node,
-      let pool = lastChecked.flatMap({ last in all.first { $0 > last } }) ?? all.first
+    guard let pool = lastChecked.flatMap({ last in all.first { $0 > last } }) ?? all.first
     else { return schedule() }
     lastChecked = pool
     let reconciler = Confined(self, to: pools.executor)
+    check(pool) { reconciler.value.schedule() }
+  }
+
+  private func check(_ pool: PoolID?, then: @escaping @Sendable () -> Void) {
+    guard let engine, !engine.hasStopped, let cluster = engine.services.cluster else { return }
+    let reconciler = Confined(self, to: pools.executor)
     pools.shards(in: pool) { shards in
-      guard let shards else { return reconciler.value.schedule() }
+      guard let shards else { return then() }
       let now = engine.services.time.monotonic
       Self.checkCatalog(of: engine, covers: shards, on: reconciler.executor) { isReliable in
         let absent = isReliable ? shards.filter { cluster.shards[$0] == nil } : []
         reconciler.value.found(absent, in: pool, at: now)
-        reconciler.value.schedule()
+        then()
       }
     }
   }
@@ -55,12 +70,12 @@ final class PoolReconciler {
   }
 
   /// - Parameter time: a time before the catalog was read.
-  private func found(_ absent: [ShardID], in pool: PoolID, at time: Duration) {
+  private func found(_ absent: [ShardID], in pool: PoolID?, at time: Duration) {
     let known = absentSince.removeValue(forKey: pool) ?? [:]
     for shard in absent {
       if let since = known[shard], time - since >= pools.options.orphanAfter {
-        engine?.services.notice(
-          "purging shard \(shard) from pool \(pool.number), because no resource uses it")
+        let place = pool.map { "pool \($0.number)" } ?? "NATS"
+        engine?.services.notice("purging shard \(shard) from \(place), because no resource uses it")
         pools.removeOrphan(shard, from: pool)
       } else {
         absentSince[pool, default: [:]][shard] = known[shard] ?? time

@@ -28,9 +28,10 @@ package protocol LogPools: Sendable {
   func countIdleClose()
 
   /// Replies on `executor` with the shards that have messages in `pool`, or with nil if it does not respond.
-  func shards(in pool: PoolID, reply: @escaping @Sendable ([ShardID]?) -> Void)
-  /// Deletes the messages of a shard that the catalog lacks. *(`executor`)*
-  func removeOrphan(_ shard: ShardID, from pool: PoolID)
+  /// - Parameter pool: Nil stands for the dedicated logs.
+  func shards(in pool: PoolID?, reply: @escaping @Sendable ([ShardID]?) -> Void)
+  /// Deletes the dedicated logs of a shard that the catalog lacks, and its messages in `pool`. *(`executor`)*
+  func removeOrphan(_ shard: ShardID, from pool: PoolID?)
 }
 
 package struct PoolOptions: Sendable {

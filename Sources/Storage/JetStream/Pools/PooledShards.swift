@@ -41,7 +41,12 @@ struct PooledShards: LogPools {
 
   func countIdleClose() { directory.update { $0.idleCloses += 1 } }
 
-  func shards(in pool: PoolID, reply: @escaping @Sendable ([ShardID]?) -> Void) {
+  func shards(in pool: PoolID?, reply: @escaping @Sendable ([ShardID]?) -> Void) {
+    guard let pool else {
+      return context.logs.names(prefix: ShardLogNames.prefix, on: executor) {
+        reply(try? $0.get().compactMap { ShardLogID($0)?.shard })
+      }
+    }
     context.logs.usage(of: pool.log, listing: pool.allSubjects, on: executor) {
       reply(try? $0.get().numbers.map { ShardID($0) })
     }
@@ -49,9 +54,9 @@ struct PooledShards: LogPools {
 
   /// Deletes the messages of a shard that the catalog lacks. Its entry in the registry stays, so that the shard is
   /// reported as lost instead of empty if a suspended node still adds it to the catalog.
-  func removeOrphan(_ shard: ShardID, from pool: PoolID) {
+  func removeOrphan(_ shard: ShardID, from pool: PoolID?) {
     context.purges.value.add { reply in
-      FormerLogs(shard, context).removeAll(in: [pool]) { result in
+      FormerLogs(shard, context).removeAll(in: pool.map { [$0] } ?? []) { result in
         if result.failure == nil { directory.update { $0.orphansRemoved += 1 } }
         reply(result)
       }

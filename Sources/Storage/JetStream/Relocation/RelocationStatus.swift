@@ -53,9 +53,8 @@ extension RelocationStatus: CustomStringConvertible {
         + (shards.first.map { ", such as the shard with the ID \($0)." } ?? ".")
     case .needsUpgrade(let reason): reason
     case .unusedLog(let log):
-      "NATS still has the log \(log), which no resource uses. A running backup postpones its "
-        + "deletion. If it stays for an hour without one, delete the NATS stream whose name ends "
-        + "with _\(log)."
+      "NATS still has the log \(log), which no resource uses. If its deletion was interrupted, it "
+        + "is deleted after an hour. A running backup postpones that."
     case .sweeping(let status, let count):
       status.description + (count > 0 ? " Pools left to check: \(count)." : "")
     }
