@@ -5836,7 +5836,8 @@ components:
         warning:
           description: |
             Present if bytes can remain, because some node of a cluster is down or runs an earlier version,
-            a resource was deleted before its records were removed, or a view read the stream before it was rebuilt.
+            a resource was deleted before its records were removed, a view read the stream before it was rebuilt,
+            or a restore brought back a resource that the erasure had not reached.
             Also present if the ID is no longer listed.
           type: string
         readers_behind:

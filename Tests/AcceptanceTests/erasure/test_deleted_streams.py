@@ -1,6 +1,7 @@
 """The status of an erasure outlives its stream, and reports the parts that were deleted."""
 
 import datetime
+import re
 
 import pytest
 
@@ -133,17 +134,27 @@ def test_a_cascade_removes_the_bytes_of_resources_that_were_deleted_before(fresh
     people.check()
 
 
-@pytest.mark.parametrize("is_deleted", [False, True])
-def test_a_restore_names_a_dead_letter_stream_that_the_cascade_did_not_reach(fresh, tmp_path, is_deleted):
-    server = fresh().start()
-    people, dead = with_dead_letters(server)
+@pytest.mark.parametrize("deleted", [None, "streams/dead", "streams/fork", "views/counts"])
+def test_a_restore_reports_a_resource_that_the_cascade_did_not_reach(fresh, tmp_path, deleted):
+    server, restored = fresh().start(), fresh(*AT_ONCE)
+    people, _ = with_dead_letters(server)
+    create(server, "views", "counts", "SELECT count(*) AS n FROM people GROUP BY _key")
+    assert server.request("PUT", "/v1/stream/fork", None, {"Stream-Forked-From": "/v1/stream/people"}).status == 201
     take(server, tmp_path / "backup.tar")
-    if is_deleted:
-        delete(dead)
-    cascade(people)
+    if deleted:
+        assert server.request("DELETE", f"/v1/{deleted}?force=true").status == 204
+    erasure = cascade(people)
     assert tool("erasures", "export", tmp_path / "list.json", "--url", server.url).returncode == 0
-    done = tool("restore", tmp_path / "backup.tar", "--data", data(fresh()), "--erasure-list", tmp_path / "list.json")
-    assert done.returncode == 0 and ("dead-letter streams: dead." in str(done)) == is_deleted
+    done = tool("restore", tmp_path / "backup.tar", "--data", data(restored), "--erasure-list", tmp_path / "list.json")
+    assert done.returncode == 0, done
+    named = re.findall(r"Erased keys can still be in [^:]*: (?:view )?([^.]*)\.", done.stdout + done.stderr)
+    assert named == ([deleted.partition("/")[2]] if deleted else [])
+    people.server = restored.start()
+    people.wait_done(erasure)
+    restart(restored)
+    assert ("A restore repeated" in people.status(erasure).get("warning", "")) == bool(deleted)
+    delete(people)
+    assert ("A restore repeated" in people.status(erasure).get("warning", "")) == bool(deleted)
 
 
 @pytest.mark.parametrize(("flags", "before", "after"), [(AT_ONCE, "done", "done"), ((), "removing", "incomplete")])

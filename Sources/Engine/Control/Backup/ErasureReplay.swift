@@ -60,8 +60,7 @@ package struct ErasureReplay: Sendable {
   private var unfinished: Set<String> = []
   /// The labels of the readers whose state can keep erased keys.
   private var untouched: Set<String> = []
-  /// The names of the dead-letter streams that can keep erased keys.
-  private var untouchedDeadLetters: Set<String> = []
+  private var unreached = UnreachedCopies()
   /// The erasures that became pending, by the incarnation of their stream.
   private var hidden: [UInt64: [StreamErasures.Pending]] = [:]
   /// The names of the streams and views in which erasures became pending.
@@ -76,17 +75,14 @@ package struct ErasureReplay: Sendable {
     let all = (archived + (exported?.erasures ?? [])).sorted { $0.id < $1.id }
     let missing = all.filter { known.insert($0.key).inserted }
     guard !missing.isEmpty else { return }
-    for (stream, erasures) in try Self.streams(
-      for: missing.filter { $0.kind == .stream }, in: target)
-    {
-      try await apply(erasures, to: stream, target)
-    }
+    let streams = try Self.streams(for: missing.filter { $0.kind == .stream }, in: target)
+    unreached = try await UnreachedCopies(of: streams, listed: missing, in: target)
+    for (stream, erasures) in streams { try await apply(erasures, to: stream, target) }
     let inStates = Dictionary(grouping: missing.filter { $0.kind != .stream }, by: \.resource)
     for reader in try target.readers() {
       try await apply(
         inStates[ListedErasure.Identity(of: reader.document)] ?? [], to: reader, target)
     }
-    try await findUntouchedDeadLetters(listed: missing, target)
     // A store without query state has lost its other journals too.
     if target.hasQueryState, !affected.isEmpty, case let times = missing.map(\.requestedAt),
       let first = times.min(), let last = times.max()
@@ -98,30 +94,6 @@ package struct ErasureReplay: Sendable {
     // The erasures of resources that this store lacks are listed too, because an older backup may have those.
     let skipped = unfinished.union(incomplete)
     try await target.list(missing.filter { !skipped.contains($0.key) })
-  }
-
-  /// The list lacks a dead-letter stream if the erasure was no cascade, or if the stream had been deleted before it.
-  private mutating func findUntouchedDeadLetters(
-    listed: [ListedErasure], _ target: some ErasureTarget
-  )
-    async throws
-  {
-    guard !hidden.isEmpty else { return }
-    var sources: [String?: Set<UInt64>] = [:]
-    for record in try await target.records(in: StoredSubscription.bucket) {
-      let spec = try StoredSubscription(name: record.key, decoding: record.value).spec
-      sources[spec.deadLetter, default: []].insert(spec.streamIncarnation)
-    }
-    for record in try await target.records(in: StoredConnector.bucket) {
-      let spec = try StoredConnector(name: record.key, decoding: record.value).spec
-      sources[spec.deadLetter, default: []].formUnion(spec.streams.map(\.incarnation))
-    }
-    let byName = Dictionary(grouping: listed.filter { $0.kind == .stream }, by: \.name)
-    for case (let name?, let incarnations) in sources {
-      let covered = Set((byName[name] ?? []).flatMap(\.keys).map(\.hash))
-      let erased = incarnations.flatMap { hidden[$0] ?? [] }.flatMap(\.keys).map(\.hash)
-      if !covered.isSuperset(of: erased) { untouchedDeadLetters.insert(name) }
-    }
   }
 
   /// A backup of an earlier release has no list ID, so a stream that both have is proof too.
@@ -175,9 +147,10 @@ package struct ErasureReplay: Sendable {
       if !isExact { incomplete.insert(erasure.key) }
       guard ends.contains(where: { $0 > .zero }) else { continue }
       keys.append(erasure.key)
-      needed.append(
-        StreamErasures.Pending(
-          listedID: erasure.id, requestedAt: erasure.requestedAt, keys: erasure.keys, ends: ends))
+      var pending = StreamErasures.Pending(
+        listedID: erasure.id, requestedAt: erasure.requestedAt, keys: erasure.keys, ends: ends)
+      pending.summary.leavesCopies = !unreached.hashes.isDisjoint(with: erasure.keys.map(\.hash))
+      needed.append(pending)
     }
     guard !needed.isEmpty else { return }
     let count = try await target.add(needed, to: stream)
@@ -296,12 +269,13 @@ package struct ErasureReplay: Sendable {
         with `millrace streams erase --cascade`, and those of single rows.
         """)
     }
-    if !untouchedDeadLetters.isEmpty {
+    for (kind, names) in [
+      ("dead-letter streams", unreached.deadLetters), ("forks or fork sources", unreached.forks),
+    ] where !names.isEmpty {
       warnings.append(
         """
-        Erased keys can still be in these dead-letter streams: \
-        \(untouchedDeadLetters.sorted().joined(separator: ", ")). Erase the keys there with \
-        `millrace streams erase --cascade`.
+        Erased keys can still be in these \(kind): \(names.sorted().joined(separator: ", ")). \
+        Erase the keys there with `millrace streams erase --cascade`.
         """)
     }
     if !retracting.isEmpty {

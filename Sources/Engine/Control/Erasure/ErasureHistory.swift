@@ -73,6 +73,7 @@ package struct ErasureHistory: Sendable {
         .integer(Int64(erasure.id)), .int(erasure.keyCount),
         .integer(erasure.requestedAt.milliseconds),
         erasure.completedAt.map { .integer($0.milliseconds) } ?? .null, .texts(erasure.missedBy),
+        .bool(erasure.leavesCopies),
       ]
     }
     let value: JSONValue = [
@@ -107,11 +108,13 @@ package struct ErasureHistory: Sendable {
       guard let id = row[0]?.asInteger, let keyCount = row[1]?.asInteger,
         let requested = row[2]?.asInteger
       else { return nil }
-      return ErasureSummary(
+      var erasure = ErasureSummary(
         UInt64(clamping: id), keyCount: Int(keyCount),
         requestedAt: Timestamp(milliseconds: requested),
         completedAt: row[3]?.asInteger.map { Timestamp(milliseconds: $0) },
         missedBy: row[4]?.asArray?.compactMap(\.asString) ?? [])
+      erasure.leavesCopies = row[5] == true
+      return erasure
     }
     erasures = rows.compactMap(summary)
     rowErasures = value["row_erasures"]?.asArray?.compactMap(summary) ?? []

@@ -10,6 +10,8 @@ package struct ErasureSummary: Sendable, Equatable {
   package var completedAt: Timestamp?
   /// The readers, such as `subscription mirror`, that had not received a delete record when it had to be removed.
   package var missedBy: [String] = []
+  /// Whether a restore has repeated the erasure, but not in every resource that can have received its keys.
+  package var leavesCopies = false
 }
 
 extension ErasureSummary {
@@ -295,6 +297,7 @@ extension StreamErasures.Pending {
     members["kept_deletes"] = keptDeletes.map { .array($0.map { .integer(Int64($0.rawValue)) }) }
     if !origins.isEmpty { members["origins"] = .array(origins.map(\.value)) }
     if isReplayed { members["listed_id"] = .integer(Int64(listedID)) }
+    if summary.leavesCopies { members["leaves_copies"] = true }
     if !summary.missedBy.isEmpty {
       members["missed_by"] = .array(summary.missedBy.map(JSONValue.string))
     }
@@ -302,7 +305,7 @@ extension StreamErasures.Pending {
   }
 
   fileprivate var detailBytesMax: Int {
-    (keptDeletes.map { 40 + 12 * $0.count } ?? 0) + 60 * origins.count + (isReplayed ? 50 : 0)
+    (keptDeletes.map { 40 + 12 * $0.count } ?? 0) + 60 * origins.count + (isReplayed ? 75 : 0)
   }
 }
 
@@ -369,13 +372,15 @@ extension StreamErasures {
     }
     openCascades = try OpenCascades(in: reader)
     guard let details = try reader.optional("details", { $0.asObject }) else { return }
-    func missedBy(_ id: UInt64) -> [String] {
-      details[String(id)]?["missed_by"]?.asArray?.compactMap(\.asString) ?? []
+    func addDetails(to summary: inout ErasureSummary) {
+      let stored = details[String(summary.id)]
+      summary.missedBy = stored?["missed_by"]?.asArray?.compactMap(\.asString) ?? []
+      summary.leavesCopies = stored?["leaves_copies"] == true
     }
-    for index in recent.indices { recent[index].missedBy = missedBy(recent[index].id) }
+    for index in recent.indices { addDetails(to: &recent[index]) }
     for (index, id) in decoded.map(\.summary.id).enumerated() {
       let stored = details[String(id)]
-      pending[index].summary.missedBy = missedBy(id)
+      addDetails(to: &pending[index].summary)
       pending[index].origins = stored?["origins"]?.asArray?.compactMap(ErasureOrigin.init) ?? []
       if let listed = stored?["listed_id"]?.asInteger {
         let salt = Self.salt(of: UInt64(clamping: listed))

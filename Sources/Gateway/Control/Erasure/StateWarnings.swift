@@ -1,4 +1,4 @@
-// Names the state files and views that can keep erased data although an erasure is done.
+// Names the state files and resources that can keep erased data although an erasure is done.
 import Engine
 import Wire
 
@@ -11,6 +11,12 @@ enum StateWarnings {
       request.engine.allQueries, ErasureOrigin(stream: stream.incarnation, id: erasure.id)
     )
     var sentences: [String] = []
+    if erasure.leavesCopies {
+      sentences.append(
+        "A restore repeated this erasure, but it had not reached all of the restored views, "
+          + "queries, forks and dead-letter streams, which can still serve its keys. Erase the "
+          + "keys again with cascade, unless you have done so since the restore.")
+    }
     if let nodes = absentNodes(request),
       queries.contains(where: { $0.spec.erasures.mayInclude(origin) })
     {
