@@ -7,6 +7,9 @@ import urllib.parse
 TIMEOUT_MS = 1000 * int(os.environ.get("CONSOLE_TIMEOUT_SECONDS", "30"))
 DESKTOP = {"width": 1280, "height": 800}
 PHONE = {"width": 390, "height": 844}
+CAPTURE_POINTER = """addEventListener("pointerdown", event =>
+  event.target.closest?.("a, button, summary")?.setPointerCapture(event.pointerId), true)"""
+"""Playwright checks a click's target only at the press. Content that loads before the release can move the target."""
 
 
 def expect(actual, message=None):
@@ -25,6 +28,7 @@ class Console:
             "viewport": DESKTOP, "timezone_id": "Europe/Berlin", "locale": "en-US", "reduced_motion": "reduce",
             "permissions": ["clipboard-read", "clipboard-write"], **options})
         self.context.set_default_timeout(TIMEOUT_MS)
+        self.context.add_init_script(CAPTURE_POINTER)
         self.page = self.context.new_page()
         self.errors = []
         self.page.on("pageerror", lambda error: self.errors.append(error.stack or error.message))
