@@ -40,6 +40,7 @@ package final class CompiledFilter {
     var values: [ByteBuffer] = []
     var pinnedFailures: [FilterResult.Failure] = []
     for stage in stages where !rows.isEmpty {
+      let hasOnlyDeletes = rows.allSatisfy(\.isDelete)
       let outcome = stage.run(
         over: rows, timeLimit: timeLimit / stages.count, outputBytesMax: outputBytesMax)
       rows = UnsafeMutableBufferPointer(rebasing: rows[..<outcome.matchCount])
@@ -51,6 +52,8 @@ package final class CompiledFilter {
         continue
       }
       result.failures += outcome.failures
+      // A delete need not have the fields of its row, so it is no evidence of a misspelled name.
+      if hasOnlyDeletes { observations.fields = observations.fields.filter(\.value.occurred) }
       // The projection sees a subset of the condition's records.
       observations.records = max(0, observations.records - result.fields.records)
       result.fields.merge(observations)

@@ -40,6 +40,17 @@ def skip_all(server, name):
     until(lambda: pull(server, name, wait="20ms")["backlog"]["records"] == "0")
 
 
+@pytest.mark.parametrize("delete", [None, {"id": 1, "_ab_cdc_deleted_at": "2020-01-01T00:00:00Z"}])
+def test_a_field_that_only_deletes_lack_is_not_reported(server, stream, name, delete):
+    subscribe(server, name, stream, where="total > 1 OR address->>'city' = 'Oslo'")
+    assert server.append(stream, delete, {"Millrace-Key": "1"}).status == 200
+    skip_all(server, name)
+    assert "warnings" not in status(server, name)
+    server.append(stream, {"id": 2})
+    skip_all(server, name)
+    assert "total does not occur" in str(status(server, name)["warnings"])
+
+
 def test_a_subscription_reports_mistakes_until_its_filter_is_corrected(server, stream, name):
     def listed():
         items = server.get("/v1/problems").json["items"]
