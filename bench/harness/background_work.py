@@ -17,6 +17,8 @@ Progress = Generator[float, None, None]
 POLL_SECONDS = 0.1
 UPLOAD_MB = int(os.environ.get("BACKGROUND_UPLOAD_MB", 80 * (settings.SECONDS + 2)))
 """An upload cannot be repeated, so its backlog must last for the whole run."""
+SETTLE_SECONDS = float(os.environ.get("BACKGROUND_SETTLE_SECONDS", 40 if settings.SECONDS >= 15 else 0))
+"""A virtual disk can stall for 250 ms long after a large fill was synced, even if no background work runs."""
 
 
 @dataclass(frozen=True)
@@ -33,6 +35,7 @@ class Work:
         history.server.signal(signal.SIGTERM)
         history.server.start()
         os.sync()
+        time.sleep(SETTLE_SECONDS)
 
 
 def nothing(_: Stream) -> Progress:
