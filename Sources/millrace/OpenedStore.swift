@@ -103,8 +103,11 @@ struct OpenedStore {
     // Closing the databases deletes their temporary files, and the next start needs that space again.
     release = { reserve.refill() }
     recovery = log.report
+    let archiver = makeThread("backup-archive")
+    archiver.lowerPriority()
     backups = Backups(
-      of: log, meta, disk: disk, directory: data, time: clock, on: makeThread("backup"))
+      of: log, meta, disk: disk, directory: data, time: clock, on: makeThread("backup"),
+      archivingOn: archiver)
     self.threads = threads
   }
 

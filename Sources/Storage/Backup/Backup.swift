@@ -27,14 +27,17 @@ public final class Backups: BackupSource, Sendable {
   private let directory: String
   private let time: any TimeSource
   private let executor: any Executor
+  private let archiver: any Executor
   private let isRunning = Atomic<Bool>(false)
   private let tier = Mutex<TieredStore?>(nil)
 
   /// - Parameter directory: the path of `disk`, which contains the store and its catalog.
   /// - Parameter executor: a dedicated executor that may block.
+  /// - Parameter archiver: writes the archive instead of `executor`. Unlike the snapshot, that work does not pin the
+  ///   log, so it may have a low priority.
   public init(
     of store: EmbeddedStore, _ catalog: SQLiteMeta, disk: any Disk, directory: String,
-    time: any TimeSource, on executor: any Executor
+    time: any TimeSource, on executor: any Executor, archivingOn archiver: (any Executor)? = nil
   ) {
     lanes = store.lanes
     self.catalog = catalog
@@ -42,6 +45,7 @@ public final class Backups: BackupSource, Sendable {
     self.directory = directory
     self.time = time
     self.executor = executor
+    self.archiver = archiver ?? executor
   }
 
   /// Makes each backup pause eviction while it copies the catalog and the checkpoints, so that its catalog refers to
@@ -195,7 +199,7 @@ public final class Backups: BackupSource, Sendable {
       lane.executor.execute { lane.value.reader.report(corruption) }
     }
     writer.recordCorruption(found)
-    return Backup(writer, on: executor) { [self] in end($0) }
+    return Backup(writer, on: archiver) { [self] in end($0) }
   }
 
   private static func logSequence(_ view: SQLiteDatabase) throws(DiskError) -> UInt64 {

@@ -69,8 +69,7 @@ struct OpenedTier: Sendable {
     options.hasAdopted = { owner.identity.adopted.contains($0) }
     options.listRelatedStores = owner.relatedStores(among: access.client.listFolders)
     let compressor = ThreadExecutor(name: "tier-compress")
-    // Appends take precedence. On Linux the priority is per thread, and 0 selects the calling thread.
-    compressor.execute { _ = setpriority(__priority_which_t(PRIO_PROCESS.rawValue), 0, 10) }
+    compressor.lowerPriority()
     log = try TieredStore(
       inner: store.log, meta: store.meta, objects: owner.objects, time: SystemTime(),
       options: options, compressor: compressor,
