@@ -1,6 +1,6 @@
 // swift-tools-version: 6.2
-// Coverage-guided fuzzing with LLVM's libFuzzer: a package of its own, built and run by run.sh. Its targets are those
-// of Tests/FuzzTests, by a link.
+// The package for coverage-guided fuzzing with libFuzzer, which run.sh builds and runs. It shares its targets with
+// Tests/FuzzTests through a symbolic link.
 import PackageDescription
 
 let package = Package(
