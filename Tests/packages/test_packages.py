@@ -93,7 +93,7 @@ def test_install_upgrade_remove(
         # Removed, its data stay, and are there when it comes back.
         debian.run("apt-get remove --yes millrace")
         assert debian.run("ls /var/lib/millrace/catalog.db /etc/millrace/millrace.json")
-        debian.run("apt-get install --yes /root/millrace.deb")
+        debian.run("apt-get install --yes --no-install-recommends /root/millrace.deb")
         debian.wait("systemctl is-active millrace")
         assert '"orders"' in debian.curl(f"curl -sf {URL}/v1/streams")
         debian.run("apt-get purge --yes millrace")
