@@ -166,6 +166,8 @@ class Shop:
     def __init__(self, admin: Authorized, seed: int, reader_count: int) -> None:
         self.admin, self.rng = admin, random.Random(seed)
         self.orders: dict[str, Row] = {}
+        self.recent_orders: list[tuple[str, Row]] = []
+        """The versions since the last fresh read. A new reader's snapshot may lag, and show any of them."""
         self.notes = self.surcharge = 0
         admin.create("orders", {"table": True, "shards": 3})
         create(admin, "views", "totals", TOTALS.format(0))
@@ -207,6 +209,7 @@ class Shop:
             for reader in self.readers:
                 if order and reader.view == "orders":
                     reader.allow({key: order})
+        self.recent_orders += [(key, order) for key, order in pairs if order]
         change(self.admin, "orders", pairs)
 
     def rebuild(self) -> None:
@@ -217,13 +220,15 @@ class Shop:
 
     def replace_reader(self) -> None:
         self.readers.pop(self.rng.randrange(len(self.readers))).events.close()
-        self.readers.append(Reader(self.admin, self.rng))
-        self.readers[-1].allow(self.table(self.readers[-1].view))
+        self.readers.append(reader := Reader(self.admin, self.rng))
+        for key, row in self.recent_orders if reader.view == "orders" else self.table(reader.view).items():
+            reader.allow({key: row})
 
     def check(self) -> None:
         tables = {name: self.table(name) for name in ("orders", "totals", "spend")}
         for name, table in tables.items():
             assert rows(self.admin, name) == table
+        self.recent_orders = list(self.orders.items())
         for reader in self.readers:
             reader.follow_until(reader.expected(tables[reader.view]))
         reader = self.rng.choice(self.readers)
