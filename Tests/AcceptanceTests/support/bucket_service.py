@@ -27,7 +27,10 @@ SECRET = "test/secret+key=0123456789"
 MOTO = """
 import logging, sys, threading
 from moto.moto_server.werkzeug_app import create_backend_app
+from moto.s3.models import FakeDeleteMarker, FakeKey
 from werkzeug.serving import make_server
+# Each listing of versions would otherwise copy the content of the whole bucket, which takes seconds in a long test.
+FakeKey.__deepcopy__ = FakeDeleteMarker.__deepcopy__ = lambda self, memo: self
 logging.getLogger("werkzeug").setLevel(logging.ERROR)
 server = make_server("127.0.0.1", int(sys.argv[1]), create_backend_app("s3"))
 threading.Thread(target=server.serve_forever, daemon=True).start()
