@@ -27,6 +27,9 @@ SPECIAL_STATEMENTS = (
     "SELECT 'a' AS k, count(*) AS n FROM a UNION ALL SELECT 'p', count(*) FROM p",
     "SELECT a.id FROM a WHERE a.id BETWEEN (SELECT min(b.id) + 1 FROM b) AND (SELECT avg(p.id) FROM p)",
     "SELECT a.id FROM a LEFT JOIN b ON a.id = b.id WHERE coalesce(b.id, 9) > (SELECT avg(p.id) FROM p)",
+    "SELECT id FROM (SELECT id, v > (SELECT avg(b.v) FROM b) AS unused FROM a)",
+    "SELECT count(*) AS n FROM (SELECT v > (SELECT avg(b.v) FROM b) AS unused, ref > (SELECT avg(c.ref) FROM c) AS x "
+    "FROM p) WHERE x",
     "SELECT DISTINCT 1 AS x FROM a WHERE v > 1",
     "SELECT DISTINCT ref FROM a ORDER BY ref DESC LIMIT 2",
     "SELECT id, v FROM a UNION ALL SELECT id, v FROM p ORDER BY v DESC, 1 LIMIT 3",
@@ -175,6 +178,7 @@ def test_rows_enter_and_leave_as_time_passes(fresh, tmp_path):
         "SELECT count(*) AS n, max(id) AS id FROM a WHERE v <= now()": True,
         "SELECT id FROM p WHERE v BETWEEN now() - ms('1h') AND now() + ms('2h')": True,
         "SELECT id FROM a WHERE now() - ms('1h') > v OR ok": True,
+        "SELECT id FROM (SELECT id, v > now() AS unused FROM a)": True,
         "SELECT a.id FROM a WHERE NOT EXISTS (SELECT 1 FROM p WHERE p.ref = a.id AND p.v > now() - ms('1h'))": True,
         "SELECT id, (now() - v + ms('100h')) / ms('1h') AS age FROM a": False,
     }

@@ -87,6 +87,20 @@ final class Block {
       && read[0].relation?.isAppendOnly == true
   }
 
+  /// Omits comparisons in the unused columns of a merged subquery, whose operands the stage cannot read.
+  func thresholds(of item: Item) -> [(comparison: InputGate.Threshold, source: Relation)] {
+    item.thresholds.filter { readsOperands(of: $0.comparison.sql) }
+  }
+
+  /// Omits the same comparisons as `thresholds(of:)`.
+  func clockGaps(of item: Item) -> [InputGate.Gap] {
+    item.clockGaps.filter { readsOperands(of: $0.sql) }
+  }
+
+  private func readsOperands(of expression: String) -> Bool {
+    StageText.operands(in: expression).isSubset(of: StageText.operands(in: sql))
+  }
+
   func group(by expressions: [String]) {
     // SQLite would take a constant for the position of a column.
     terms = expressions.map { StageText.aliases(in: $0).isEmpty ? "coalesce(\($0), NULL)" : $0 }
@@ -157,6 +171,14 @@ extension StageText {
       text.replace(index, with: other)
     }
     return String(decoding: text.rewritten, as: UTF8.self)
+  }
+
+  /// Returns the qualified columns and the parameters.
+  fileprivate static func operands(in sql: String) -> Set<String> {
+    let tokens = SQLToken.all(in: Array(sql.utf8))
+    let columns = tokens.indices.dropFirst(2).filter { tokens[$0 - 1].syntax == "." }
+    return Set(columns.map { "\(tokens[$0 - 2].text).\(tokens[$0].text)" })
+      .union(tokens.filter { $0.kind == .parameter }.map(\.text))
   }
 
   static func all(_ conditions: [String]) -> String {

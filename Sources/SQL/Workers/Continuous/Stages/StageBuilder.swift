@@ -31,7 +31,7 @@ struct StageBuilder {
       relations.append(relation)
       try build(relation)
     }
-    for threshold in block.items.flatMap(\.thresholds) { try build(threshold.source) }
+    for threshold in block.items.flatMap(block.thresholds) { try build(threshold.source) }
     guard plan.stages.count < Self.stagesMax, inputCount + relations.count <= Self.inputsMax else {
       throw planner.refusal("more than \(Self.stagesMax) subqueries", at: 0)
     }
@@ -119,7 +119,7 @@ struct StageBuilder {
       StageText.aliases(in: sql) == [item.alias]
         && !item.thresholds.contains { sql.contains($0.comparison.name) }
     }
-    let thresholds = item.thresholds.map { comparison, source in
+    let thresholds = block.thresholds(of: item).map { comparison, source in
       var threshold = comparison
       threshold.stage = plan.stages.first { $0.output == source.name }?.options.number ?? 0
       return threshold
@@ -127,8 +127,8 @@ struct StageBuilder {
     let clock = InputGate.clock(of: item.alias)
     return InputGate.Use(
       alias: item.alias, table: item.sql, filter: StageText.all(own.filter { !$0.contains(clock) }),
-      timeFilter: StageText.all(own.filter { $0.contains(clock) }), gaps: item.clockGaps,
-      thresholds: thresholds)
+      timeFilter: StageText.all(own.filter { $0.contains(clock) }),
+      gaps: block.clockGaps(of: item), thresholds: thresholds)
   }
 
   /// A stored record of a stream has its position as `_key`, and the gate adds to the headers.
