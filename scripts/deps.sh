@@ -68,7 +68,8 @@ case $level in
   connectors) needed=("${venv[@]}" "${postgres[@]}") ;;
   # 115 MB, for `make release` without Docker and for tests that run images
   images)
-    needed=("podman program podman" "buildah program buildah" "runc program runc" "catatonit program catatonit") ;;
+    needed=("podman program podman" "buildah program buildah" "runc program runc" "catatonit program catatonit"
+      "procps program pgrep") ;;
   pictures) needed=("fonts-inter file /usr/share/fonts/*/inter/Inter*" "pngquant program pngquant") ;;
   syslog-ng)
     needed=(

@@ -21,7 +21,7 @@ def podman():
     with tempfile.TemporaryDirectory(prefix="podman-", dir="/tmp") as folder:
         podman = Podman(pathlib.Path(folder))
         yield podman
-        podman("rm", "--all", "--force", "--time", "0")
+        podman.remove_containers()
 
 
 @pytest.fixture(scope="session")

@@ -3,6 +3,7 @@
 import os
 import pathlib
 import subprocess
+import time
 
 from debian import Debian
 
@@ -45,6 +46,14 @@ class Podman:
         done = subprocess.run(["podman", *words], env=self.environment, capture_output=True, text=True)
         assert done.returncode == 0, f"{words}\n{done.stdout}\n{done.stderr}"
         return done.stdout.strip()
+
+    def remove_containers(self):
+        """Also waits for their monitors, which write to `folder` after a container has exited."""
+        self("rm", "--all", "--force", "--time", "0")
+        deadline = time.monotonic() + 60
+        while running := subprocess.run(["pgrep", "-af", f"{self.folder}/"], capture_output=True).stdout:
+            assert time.monotonic() < deadline, running
+            time.sleep(0.1)
 
     def import_base(self):
         """Creates the equivalent of debian:bookworm-slim from Debian's packages."""
