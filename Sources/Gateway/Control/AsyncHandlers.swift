@@ -35,6 +35,8 @@ private actor HandlerTask: SerialExecutor, TaskExecutor {
   private let executor: any Executor
   private var hasSuspended = false
   private var immediateProblem: Problem?
+  /// The jobs that were enqueued while the task was being created. It is nil afterwards.
+  private var firstJobs: [UnownedJob]? = []
 
   init(on executor: any Executor) { self.executor = executor }
 
@@ -47,6 +49,9 @@ private actor HandlerTask: SerialExecutor, TaskExecutor {
         if hasSuspended { request.value.fail(error) } else { immediateProblem = error }
       }
     }
+    // The task switches to its preferred executor before it calls the handler. If that job waited for the event loop,
+    // a disconnect could release the body first, and the handler would apply an empty request.
+    for job in firstJobs.take() ?? [] { run(job) }
     hasSuspended = true
     return immediateProblem
   }
@@ -55,10 +60,12 @@ private actor HandlerTask: SerialExecutor, TaskExecutor {
 
   nonisolated func enqueue(_ job: consuming ExecutorJob) {
     let job = UnownedJob(job)
-    executor.execute {
-      job.runSynchronously(
-        isolatedTo: self.unownedExecutor, taskExecutor: self.asUnownedTaskExecutor())
-    }
+    if executor.isCurrent, assumeIsolated({ $0.firstJobs?.append(job) != nil }) { return }
+    executor.execute { self.run(job) }
+  }
+
+  private nonisolated func run(_ job: UnownedJob) {
+    job.runSynchronously(isolatedTo: unownedExecutor, taskExecutor: asUnownedTaskExecutor())
   }
 
   nonisolated func isIsolatingCurrentContext() -> Bool? { executor.isCurrent }

@@ -159,15 +159,11 @@ public final class GatewayLoop {
       let proceed = pause(request, route)
       engine.refreshCatalog(on: executor, then: proceed)
     } catch {
-      guard engine.isClustered, let kind = error.errorCode.missing,
+      guard engine.isClustered, !request.hasRefreshedCatalog, let kind = error.errorCode.missing,
         let name = try? request.name()
       else { throw error }
-      guard request.hasRefreshedCatalog else {
-        // Another node may have created the resource a moment ago.
-        return refreshCatalog(kind, named: name, for: request, route)
-      }
-      // If the catalog refresh failed, the resource may exist, so report that failure instead of 404.
-      throw request.catalogError.map { Problem($0, of: kind) } ?? error
+      // Another node may have created the resource a moment ago.
+      refreshCatalog(kind, named: name, for: request, route)
     }
   }
 

@@ -319,6 +319,11 @@ package final class Request {
       mayRetryAfterRefresh = false
       return loop.refreshCatalog(kind, for: self, route)
     }
+    if problem.applied == .no, let kind = problem.errorCode.missing, let error = catalogError.take()
+    {
+      // The resource may exist, because the catalog could not be refreshed.
+      return fail(Problem(error, of: kind))
+    }
     if headInfo.route?.needs == .appendToStreams, let name = headInfo.name {
       loop.gateway.postponeClose(of: name, after: problem, for: access)
     }
