@@ -29,6 +29,8 @@ def test_an_append_never_goes_to_the_predecessor_of_a_recreated_stream() -> None
             new = ModelStream(current, old.name)
             assert stale.call(*new.next_request(10), timeout=PATIENCE)[0] == 503
             assert stale.call("GET", f"{new.path}/records", timeout=PATIENCE)[0] == 503
+            # Another node may have created this subscription.
+            assert stale.call("PATCH", "/v1/subscriptions/unknown", {}, timeout=PATIENCE)[0] == 503
         new.append(stale)
         new.check(current)
 
