@@ -106,6 +106,10 @@ private final class NatsWaiters: NatsConnectionDelegate {
     var deadline: Duration
     var receive: NatsExchange.Receive
     var fail: NatsExchange.Fail
+    /// Whether `receive` is running. It may complete the request, so no other thread may fail the request meanwhile.
+    var isReceiving = false
+    /// Whether the connection was lost while `receive` was running.
+    var isDisconnected = false
   }
   private struct State {
     var waiters: [UInt64: Waiter] = [:]
@@ -155,16 +159,30 @@ private final class NatsWaiters: NatsConnectionDelegate {
         return nil as NatsExchange.Receive?
       }
       state.waiters.values[index].deadline = now + state.waiters.values[index].maxWait
+      state.waiters.values[index].isReceiving = true
       return state.waiters.values[index].receive
     }
-    if let receive, receive(message) { _ = remove(number) }
+    guard let receive else { return }
+    if receive(message) { return _ = remove(number) }
+    let lost = state.withLock { state -> Waiter? in
+      state.waiters[number]?.isReceiving = false
+      guard state.waiters[number]?.isDisconnected == true else { return nil }
+      return state.waiters.removeValue(forKey: number)
+    }
+    if let lost { failDisconnected([number: lost]) }
   }
 
   func disconnected() {
-    let waiters = state.withLock { state in
-      defer { state.waiters = [:] }
-      return state.waiters
+    let idle = state.withLock { state in
+      let idle = state.waiters.filter { !$0.value.isReceiving }
+      for number in idle.keys { state.waiters[number] = nil }
+      for number in Array(state.waiters.keys) { state.waiters[number]?.isDisconnected = true }
+      return idle
     }
+    failDisconnected(idle)
+  }
+
+  private func failDisconnected(_ waiters: [UInt64: Waiter]) {
     guard !waiters.isEmpty else { return }
     clock.schedule(after: NatsExchange.retryDelay) {
       for (_, waiter) in waiters.ordered(by: { $0.key < $1.key }) {
@@ -195,7 +213,7 @@ private final class NatsWaiters: NatsConnectionDelegate {
   private func failTimedOut() {
     let now = time.monotonic
     let late = state.withLock { state in
-      let late = state.waiters.filter { $0.value.deadline <= now }
+      let late = state.waiters.filter { $0.value.deadline <= now && !$0.value.isReceiving }
       for number in late.keys { state.waiters[number] = nil }
       state.isWatched = !state.waiters.isEmpty
       if state.isWatched { clock.schedule(after: Self.interval) { [self] in failTimedOut() } }
