@@ -167,7 +167,7 @@ ageing: deps-ci build ## Run an application through a simulated year, and fail i
 
 tier-test: deps-ci build ## Run the bucket tests against real MinIO and SeaweedFS; needs micromamba (S3=minio, TEST=)
 	for service in $(or $(S3),minio seaweedfs); do \
-	  MILLRACE_TEST_S3=$$service .venv/bin/python -m pytest -q -rfE -n 2 $(if $(TEST),-k "$(TEST)") \
+	  MILLRACE_TEST_S3=$$service .venv/bin/python -m pytest -q -rfE -p xdist -n 2 $(if $(TEST),-k "$(TEST)") \
 	    $$(grep -rlE --include='test_*.py' 'def .*\bbucket[,):]' Tests/AcceptanceTests | sort) || exit; \
 	done
 
