@@ -76,7 +76,7 @@ def parts() -> dict[str, list[Stage]]:
             _stage("postgres-cluster", [*PYTEST, *million_rows], LONG)],
         "mysql": [stage for major in (8, 9) for stage in _database(
             f"mysql-{major}", f"mysql-server={major}", "MYSQL_BIN", mysql_tests)],
-        **{name: [_stage(name, [*MAKE, "tier-test", f"S3={name}"])] for name in ("minio", "seaweedfs")},
+        **{name: _bucket(name) for name in ("minio", "seaweedfs")},
         **{f"compat-{version}": [_stage(f"compat-{version}", [*MAKE, "compat-test", f"BASELINE={version}"], {})]
            for version in RELEASES},
         **{f"upgrade-{version}": [_stage(f"upgrade-{version}", [*MAKE, "upgrade-test", f"BEFORE={version}"], {})]
@@ -99,6 +99,15 @@ def _acceptance(*names: str) -> list[str]:
 
 def _stage(name: str, command: Sequence[str], environment: dict[str, str] = CHECKED, *needs: str) -> Stage:
     return Stage(name, command, needs=[*RELEASE, *needs], environment=dict(environment))
+
+
+def _bucket(service: str) -> list[Stage]:
+    """The long forms of the ageing and composition tests fill parts of their own, so only the short forms run here."""
+    command, slow = [*MAKE, "tier-test", f"S3={service}"], "ageing or composition"
+    return [
+        _stage(service, [*command, f"TEST=not ({slow})"]),
+        _stage(f"{service}-short", [*command, f"TEST={slow}"], {"MILLRACE_CHECK_INVARIANTS": "1"}),
+    ]
 
 
 def _database(name: str, package: str, variable: str, tests: Sequence[str]) -> list[Stage]:
