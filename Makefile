@@ -165,10 +165,11 @@ ageing: deps-ci build ## Run an application through a simulated year, and fail i
 	MILLRACE_LONG=1 SEED=$(SEED) .venv/bin/python -m pytest -q -s Tests/AcceptanceTests/ageing/test_ageing.py \
 	  -k test_a_year_on_$(if $(CLUSTER),three_nodes,one_server)
 
+# The ageing tests are left out, because a real service rejects requests that are signed with a future date.
 tier-test: deps-ci build ## Run the bucket tests against real MinIO and SeaweedFS; needs micromamba (S3=minio, TEST=)
 	for service in $(or $(S3),minio seaweedfs); do \
 	  MILLRACE_TEST_S3=$$service .venv/bin/python -m pytest -q -rfE -p xdist -n 2 $(if $(TEST),-k "$(TEST)") \
-	    $$(grep -rlE --include='test_*.py' 'def .*\bbucket[,):]' Tests/AcceptanceTests | sort) || exit; \
+	    $$(grep -rlE --include='test_*.py' --exclude-dir=ageing 'def .*\bbucket[,):]' Tests/AcceptanceTests | sort) || exit; \
 	done
 
 round-trip: deps-ci build ## Append random batches and read them back in every format (SEED=42, SECONDS=60, CLUSTER=1, TIERED=1)

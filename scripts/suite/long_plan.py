@@ -102,11 +102,11 @@ def _stage(name: str, command: Sequence[str], environment: dict[str, str] = CHEC
 
 
 def _bucket(service: str) -> list[Stage]:
-    """The long forms of the ageing and composition tests fill parts of their own, so only the short forms run here."""
-    command, slow = [*MAKE, "tier-test", f"S3={service}"], "ageing or composition"
+    """The long forms of the composition tests fill a part of their own, so only the short forms run here."""
+    command = [*MAKE, "tier-test", f"S3={service}"]
     return [
-        _stage(service, [*command, f"TEST=not ({slow})"]),
-        _stage(f"{service}-short", [*command, f"TEST={slow}"], {"MILLRACE_CHECK_INVARIANTS": "1"}),
+        _stage(service, [*command, "TEST=not composition"]),
+        _stage(f"{service}-short", [*command, "TEST=composition"], {"MILLRACE_CHECK_INVARIANTS": "1"}),
     ]
 
 

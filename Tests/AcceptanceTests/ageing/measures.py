@@ -114,6 +114,7 @@ def objects(deployment: Deployment, incarnations: dict[str, str]) -> Iterator[Me
     names = deployment.bucket.names()
     for stream, incarnation in incarnations.items():
         count = sum(f"/shards/{incarnation}/" in name for name in names)
+        assert count, f"No record of {stream} has reached the bucket."
         yield Measure(f"objects of {stream}", count, UNMERGED_OBJECTS)
     yield Measure("other objects", sum("/shards/" not in name for name in names), 2)
 
