@@ -58,9 +58,9 @@ def test_an_erasure_waits_until_it_has_deleted_the_old_versions(fresh, bucket):
     marker = call("DELETE", newest).headers["x-amz-version-id"]
     stream.wait_blocked(erasure, "missing")
 
-    def shorten_pages(call, forward):
-        call.target += "&max-keys=2" if "versions=" in call.target else ""
-        return forward()
+    def shorten_pages(request, forward):
+        # The changed request needs a new signature.
+        return call("GET", f"{request.target}&max-keys=2") if "versions=" in request.target else forward()
 
     bucket.proxy.intercept = shorten_pages
     call("DELETE", f"{newest}?versionId={marker}")
