@@ -6,6 +6,8 @@ All of them have the columns of `queries.View`, so that any one can read any oth
 import contextlib
 import sqlite3
 
+from support.server import BINARY
+
 from .model import DELETE_MARKER, Reading, describe_difference, describe_missing
 from .queries import AnyView, Continuous
 
@@ -126,8 +128,11 @@ class Layer(Continuous):
         self.candidates = parents
         self.chain_length = 1 + max(parent.chain_length for parent in parents)
 
+    def templates(self):
+        return self.STATEMENTS
+
     def statement(self):
-        self.template = self.graph.rng.choice(self.STATEMENTS)
+        self.template = self.graph.rng.choice(self.templates())
         self.parents = self.candidates if "{1}" in self.template else self.candidates[:1]
         self.sql = self.template.format(*(f'"{parent.table}"' for parent in self.parents))
         self.graph.trace(f"  {self} is {' '.join(self.sql.split())}")
@@ -152,15 +157,15 @@ class Layer(Continuous):
 
 
 class LayeredView(Layer, AnyView):
-    INCREMENTAL = (
+    STATEMENTS = (
         """SELECT min(shard) AS shard, total % 3 AS bucket, count(DISTINCT records) AS records, sum(total) AS total
            FROM {0} GROUP BY 2""",
         "SELECT shard, bucket, records, total FROM {0} ORDER BY records DESC, total, shard, bucket LIMIT 2",
         """SELECT a.shard, b.bucket, a.records, a.total + b.total AS total
            FROM {0} a JOIN {1} b ON b.bucket = a.bucket""",
         """SELECT a.shard, a.bucket, count(b.total) AS records, max(a.total) AS total
-           FROM {0} a LEFT JOIN {1} b ON b.bucket = a.total % 5 GROUP BY 1, 2""",
-        # The following statements have stages.
+           FROM {0} a LEFT JOIN {1} b ON b.bucket = a.total % 5 GROUP BY 1, 2""")
+    STAGED = (
         """WITH ranked AS (
              SELECT shard, bucket, records, total,
                row_number() OVER (PARTITION BY shard ORDER BY total DESC, bucket, records) AS position
@@ -174,11 +179,16 @@ class LayeredView(Layer, AnyView):
         "SELECT shard, bucket, records, sum(total) OVER (PARTITION BY shard) AS total FROM {0}",
         """SELECT shard, bucket, records, total FROM {0}
            EXCEPT SELECT shard, bucket, records, total FROM {1} WHERE total % 2 = 0""")
-    STATEMENTS = INCREMENTAL + REFRESHED
+
+    def templates(self):
+        """Release 0.3.0 has neither stages nor refreshed views."""
+        return self.STATEMENTS + (self.STAGED + self.REFRESHED) * (self.graph.deployment.binary == BINARY)
 
     def statement(self):
         settings = super().statement()
-        return {**settings, "refresh": "1s" if self.template in self.REFRESHED else None}
+        if self.graph.deployment.binary == BINARY:
+            settings["refresh"] = "1s" if self.template in self.REFRESHED else None
+        return settings
 
     def settings(self):
         return self.statement()
