@@ -43,6 +43,9 @@ def before_call(context, case, kwargs):
     if operation == "readDurableStream" and case.query:
         # This protocol has no parameter that limits a live read.
         case.query = {name: value for name, value in case.query.items() if name != "live"}
+    if case.media_type == "application/x-ndjson" and case.query and not isinstance(case.body, str | bytes):
+        # With `dead_letter`, the server is meant to accept a request that has an invalid line.
+        case.query = {name: value for name, value in case.query.items() if name != "dead_letter"}
     if not case.meta or not case.meta.generation.mode.is_positive:
         return
     name = case.path_parameters.get("stream")
