@@ -42,7 +42,12 @@ def extract(baseline: str, tree: pathlib.Path) -> pathlib.Path:
     tree.mkdir()
     subprocess.run(["tar", "-x", "-C", tree, "--exclude=*.swift"], input=archive.stdout, check=True)
     (tree / ".venv").symlink_to(sys.prefix)
-    return tree / "Tests/AcceptanceTests"
+    tests = tree / "Tests/AcceptanceTests"
+    # Releases before 0.3.0 look only for the full browser, which `make deps-ci` does not install.
+    browser = tests / "chromium.py"
+    source = browser.read_text(encoding="utf-8").replace('"chromium-browser"', '"chromium-headless-shell"')
+    browser.write_text(source, encoding="utf-8")
+    return tests
 
 
 def single_server_files(tests: pathlib.Path) -> list[str]:
