@@ -33,11 +33,20 @@ public final class Backups: BackupSource, Sendable {
 
   /// - Parameter directory: the path of `disk`, which contains the store and its catalog.
   /// - Parameter executor: a dedicated executor that may block.
+  public convenience init(
+    of store: EmbeddedStore, _ catalog: SQLiteMeta, disk: any Disk, directory: String,
+    time: any TimeSource, on executor: any Executor
+  ) {
+    self.init(
+      of: store, catalog, disk: disk, directory: directory, time: time, on: executor,
+      archivingOn: executor)
+  }
+
   /// - Parameter archiver: writes the archive instead of `executor`. Unlike the snapshot, that work does not pin the
   ///   log, so it may have a low priority.
   public init(
     of store: EmbeddedStore, _ catalog: SQLiteMeta, disk: any Disk, directory: String,
-    time: any TimeSource, on executor: any Executor, archivingOn archiver: (any Executor)? = nil
+    time: any TimeSource, on executor: any Executor, archivingOn archiver: any Executor
   ) {
     lanes = store.lanes
     self.catalog = catalog
@@ -45,7 +54,7 @@ public final class Backups: BackupSource, Sendable {
     self.directory = directory
     self.time = time
     self.executor = executor
-    self.archiver = archiver ?? executor
+    self.archiver = archiver
   }
 
   /// Makes each backup pause eviction while it copies the catalog and the checkpoints, so that its catalog refers to
