@@ -244,6 +244,7 @@ def test_deployment_tests_run_after_a_change_and_in_the_long_suite_only(file):
 def test_the_long_suite_checks_invariants_except_where_it_measures():
     checked = {stage.name for stage in long_plan.plan([]) if stage.environment.get("MILLRACE_CHECK_INVARIANTS") == "1"}
     assert checked == {
+        "minio-short", "seaweedfs-short",
         "features", "storage", "sql", "clients", "composition", "api", "connectors", "transport", "cluster", "any-node",
         "postgres-18", "mysql-8", "mysql-9", "minio", "seaweedfs", "faults", "contract"}
 
