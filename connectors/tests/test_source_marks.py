@@ -173,6 +173,20 @@ def test_other_tables_flow_while_a_large_table_is_read_again(source):
     assert source.is_equal()
 
 
+@pytest.mark.parametrize("source", ["postgres"], indirect=True)
+@pytest.mark.parametrize("removal", ["DROP TABLE brief", "ALTER TABLE item DETACH PARTITION brief"])
+def test_a_repair_removes_all_rows_of_a_partition_that_existed_only_between_two_runs(source, removal):
+    source.execute("DROP TABLE item", "CREATE TABLE item (id int PRIMARY KEY, n int) PARTITION BY RANGE (id)",
+                   "CREATE TABLE kept PARTITION OF item FOR VALUES FROM (0) TO (10)", "INSERT INTO item VALUES (1, 1)")
+    source.sync()
+    source.marks.clear()
+    source.execute("CREATE TABLE brief PARTITION OF item FOR VALUES FROM (10) TO (20)",
+                   "INSERT INTO item VALUES (10, 1)", "INSERT INTO item VALUES (11, 1)", removal)
+    with source.following() as read_until:
+        read_until(lambda: ("item", "COMPLETE") in source.marks)
+    assert source.rows["item"] == {1: 1}
+
+
 @pytest.mark.parametrize("source", ["mysql"], indirect=True)
 def test_a_large_table_is_read_in_one_piece_if_cascades_interrupt_its_slices(source):
     source.execute("INSERT INTO other VALUES " + ", ".join(f"({key}, 0)" for key in range(20)),

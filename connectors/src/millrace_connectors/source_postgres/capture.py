@@ -182,6 +182,11 @@ class Capture:
 
     def restart_outdated(self) -> None:
         self.reconcile_now()
+        if self.log and self.log[1].has_found_missing_changes:
+            # Changes of a removed partition must precede the snapshot, or the host would keep their rows. A reader
+            # learns the partition only with its first change, so it takes a new one to detect any that still follow.
+            self.read_log(replication.durable_lsn(self.connection))
+            self.close_log()
         for table in self.tables:
             if self.progress.is_outdated(table):
                 self.progress.restart(table)

@@ -68,6 +68,7 @@ class Changes:
         self._snapshot = ""
         self._transaction: Begin | None = None
         self.is_in_transaction = False
+        self.has_found_missing_changes = False
 
     def take(self, lsn: int, data: bytes) -> None:
         """Sends what one message of the log, at the place `lsn`, says about the streams."""
@@ -251,6 +252,7 @@ class Changes:
         return f"SELECT row_to_json(r.*)::text FROM (SELECT {columns} FROM {source} t WHERE {key}) r"
 
     def _missing(self, table: Table, message: str) -> None:
+        self.has_found_missing_changes = True
         self._progress.gap(table, "changes_missing", message)
 
     def _truncate(self, message: Truncate) -> None:
