@@ -26,6 +26,11 @@ class Backup(NamedTuple):
     ancestors: list["Backup"]
 
 
+def reports_trim(problem, destinations):
+    return problem["kind"] == "records_missed" and any(
+        concerns(problem, reader) and reader.reading.log.trimmed - reader.reading.excluded for reader in destinations)
+
+
 class Operator:
     """Keeps every backup and every replaced store until the end of the run."""
 
@@ -72,10 +77,8 @@ class Operator:
 
         A server cannot tell a moved directory from an outdated copy, so it treats a move as a restore.
         """
-        if problem["kind"] == "records_missed":
-            return any(
-                concerns(problem, reader) and reader.reading.log.trimmed - reader.reading.excluded
-                for reader in self.graph.existing((Sink, StreamCopy)))
+        if reports_trim(problem, self.graph.existing((Sink, StreamCopy))):
+            return True
         return problem["kind"] == "copy_differs" and (bool(self.old_cursors) or self.was_moved)
 
     def check(self):
@@ -159,10 +162,12 @@ def rehearse(operator):
         for resource in filter(delivers_externally, fork.existing()):
             status = store.admin.get(resource.path)
             assert status["state"] == "paused", f"{resource} runs in a rehearsal: {status}"
+        destinations = fork.existing((Sink, StreamCopy))
         fork.resources = [resource for resource in fork.resources if not delivers_externally(resource)]
         for pull in fork.existing(Pull):
             pull.pulled = pull.backed_up | pull.rolled_back
-        settle(fork, is_excuse=lambda problem: False)
+        # The backup keeps a report that was dismissed only afterwards.
+        settle(fork, is_excuse=lambda problem: reports_trim(problem, destinations))
         check_history(fork)
         backup.churn.check_restored(store.admin)
         clear_out(operator, store)

@@ -32,6 +32,7 @@ def common_flags(directory, bucket):
 class Deployment:
     """`port` receives the test's control requests, and `ports` lists every process that is meant to be running."""
 
+    binary = BINARY
     features: set[str]
     """What events can require: `server`, `disk` or `cluster`."""
     measuring_seconds: int
