@@ -89,12 +89,17 @@ class Bucket:
         self._call("DELETE", name)
 
     def objects(self, part: str = "") -> dict[str, bytes]:
-        """Omits objects that are deleted during the call."""
-        objects = {}
-        for name in self.names(part):
-            with contextlib.suppress(KeyError):
-                objects[name] = self.get(name)
-        return objects
+        """Lists again if an object is deleted during the call, because a merge moves its records to a new one."""
+        objects: dict[str, bytes] = {}
+        requested: set[str] = set()
+        while True:
+            names = [name for name in self.names(part) if name not in requested]
+            requested.update(names)
+            for name in names:
+                with contextlib.suppress(KeyError):
+                    objects[name] = self.get(name)
+            if objects.keys() >= set(names):
+                return dict(sorted(objects.items()))
 
     def decompressed(self, part: str = "") -> dict[str, bytes]:
         """Like `objects`, but expands zstd frames. All other bytes, such as a footer, are kept as they are."""
