@@ -207,14 +207,19 @@ def test_a_cascade_through_an_unreadable_table_causes_a_warning(unsynced):
     if unsynced.execute("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'"):
         pytest.skip("this server logs cascades")
     user = unsynced.config["database"]
-    unsynced.execute("CREATE TABLE parent (id int PRIMARY KEY)", "INSERT INTO parent SELECT id FROM item",
+    unsynced.execute("CREATE TABLE root (id int PRIMARY KEY)", "INSERT INTO root SELECT id FROM item",
+                     "CREATE TABLE parent (id int PRIMARY KEY,"
+                     " FOREIGN KEY (id) REFERENCES root (id) ON DELETE CASCADE)",
+                     "INSERT INTO parent SELECT id FROM item",
                      "ALTER TABLE item ADD FOREIGN KEY (id) REFERENCES parent (id) ON DELETE CASCADE",
                      f"CREATE USER {user} IDENTIFIED BY 'xyzzy'", f"GRANT SELECT ON item TO {user}",
                      f"GRANT REPLICATION CLIENT, REPLICATION SLAVE, LOCK TABLES ON *.* TO {user}")
     unsynced.config.update(username=user, password="xyzzy")
     assert "cascade through it" in unsynced.check()["message"]
+    unsynced.sync()
+    unsynced.execute("DELETE FROM root")
     assert "cascade through it" in str(host.run("source-mysql", "read", **unsynced.files()).all("LOG"))
-    unsynced.execute(f"GRANT SELECT ON parent TO {user}")
+    unsynced.execute(f"GRANT SELECT ON parent TO {user}", f"GRANT SELECT ON root TO {user}")
     assert "cascade through it" not in unsynced.check()["message"]
 
 
