@@ -91,7 +91,12 @@ public final class ErasureSimulation {
     work(steps: 1000)
     stopFaults()
     awaitWorkload()
-    complete("an erasure completes once faults stop") { [self] in status?.waitingFor }
+    complete("an erasure completes once faults stop") { [self] in
+      // An erasure that could not read the undelivered records waits for the subscription, because they may be deletes.
+      let erasures = process.engine.stream(named: ErasureModel.stream)?.erasures
+      if erasures?.pending.first?.keptDeletes != nil { workload.pull() }
+      return status?.waitingFor
+    }
     complete("a subscription delivers every record that is not erased") { [self] in
       workload.pull()
       return model.firstUndelivered?.label
