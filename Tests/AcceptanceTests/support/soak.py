@@ -201,13 +201,12 @@ class Client:
             if f"{{{kind}}}" in path:
                 path = path.replace(f"{{{kind}}}", names.get(kind) or self.some(kind))
         path = path.replace("{shard}", self.any("0", "0", "1")).replace("{type}", self.any(*TYPES))
-        path = path.replace("{key}", "none").replace("{erasure}", names.get("erasure", "1"))
+        path = path.replace("{key}", names.get("key", "none")).replace("{erasure}", names.get("erasure", "1"))
         path = path.replace("{node}", self.soak.node).replace("{attempt}", names.get("attempt", "1-1"))
         path = path.replace("{token}", "nobody").replace("{folder}/{file}", "core/main.js")
         path = path.replace("{inbox}", f"{self.name}-inbox")
         for kind in ("query", "view"):
             path = path.replace(f"{{{kind}}}", f"{self.name}-{kind}")
-        path = path.replace("{key}", "0")
         path = path.replace("{page}", "streams").replace("{name}", "kept")
         self.last.append(path)
         self.count += 1
@@ -488,7 +487,8 @@ WAYS: dict[str, tuple[int, Way]] = {
     "runSQL": (3, statement), "whoami": (1, PLAIN), "listProblems": (1, PLAIN), "getHistory": (1, PLAIN),
     "browseStream": (2, lambda client: Ask(query=client.any("", "?direction=forward", "?where=_offset>1"))),
     "readStreams": (2, lambda client: Ask(query=client.any("?streams=kept,none&limit=50", "?prefix=&from=-1"))),
-    "getLastRecord": (2, PLAIN), "getSQLResult": (2, statement_in_url),
+    "getLastRecord": (2, lambda client: Ask(names={"key": client.any("u1", "u1", "u1", "none")})),
+    "getSQLResult": (2, statement_in_url),
     "listNodeShards": (1, LIST), "getAttemptRequest": (2, lambda client: Ask(names=client.attempt)),
     "consolePage": (1, PLAIN), "consoleDetailPage": (1, PLAIN), "consoleAsset": (1, PLAIN),
     "getJavaScriptClient": (1, PLAIN),
@@ -587,7 +587,8 @@ class Soak:
 
 
 NEVER_WELL = {
-    "drainNode", "enablePools", "verifyCluster", "ensureToken", "getToken", "changeToken", "deleteToken", "rotateToken"}
+    "drainNode", "enablePools", "verifyCluster", "ensureToken", "getToken", "changeToken", "deleteToken", "rotateToken",
+    "createEndpointLink"}
 """What a server refuses that is by itself, and has no token."""
 PASSING = (
     "millrace_connections", "millrace_live_readers", "millrace_streams", "millrace_subscriptions",
