@@ -73,11 +73,12 @@ class Sample(NamedTuple):
 
 
 MIB = 1 << 20
-SLACK = {"store_log_bytes": 64 * MIB, "virtual_memory": 44 * MIB, "memory": 4 * MIB, "bytes": 2 * MIB, "files": 64,
-         "open_fds": 16, "": 3}
+SLACK = {"store_log_bytes": 64 * MIB, "virtual_memory": 44 * MIB, "memory": 4 * MIB, "bytes on disk": 18 * MIB,
+         "bytes": 2 * MIB, "files": 64, "open_fds": 16, "": 3}
 """What is no growth yet, for names that hold the word. A log is emptied a file of 32 MiB at a time, and after some
 minutes has one more; each checkpoint makes files for what stands just then; webhooks keep some connections.
-Virtual memory includes up to 40 MiB of stacks that glibc keeps for reuse after their threads have ended."""
+Virtual memory includes up to 40 MiB of stacks that glibc keeps for reuse after their threads have ended.
+The bytes on disk include up to 16 MiB of delivery attempts in the journal of the permanent webhook."""
 
 
 def judge(samples: Sequence[Sample]) -> list[Growth]:
