@@ -11,6 +11,7 @@ sequences for a week. They go with their stream, and on streams that stay a few 
 import argparse
 import concurrent.futures
 import contextlib
+import functools
 import http.client
 import itertools
 import json
@@ -32,6 +33,7 @@ import yaml
 from support.acknowledged import Fault
 from support.batches import Batches
 from support.connectors import ConnectorServer
+from support.data_files import tool
 from support.peer import DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, frame, request_fields
 from support.receiver import Receiver
 from support.server import ROOT, Answer, Server
@@ -73,12 +75,12 @@ class Sample(NamedTuple):
 
 
 MIB = 1 << 20
-SLACK = {"store_log_bytes": 64 * MIB, "virtual_memory": 44 * MIB, "memory": 4 * MIB, "bytes on disk": 18 * MIB,
+SLACK = {"store_log_bytes": 64 * MIB, "virtual_memory": 44 * MIB, "memory": 4 * MIB, "webhook journal": 16 * MIB,
          "bytes": 2 * MIB, "files": 64, "open_fds": 16, "": 3}
 """What is no growth yet, for names that hold the word. A log is emptied a file of 32 MiB at a time, and after some
 minutes has one more; each checkpoint makes files for what stands just then; webhooks keep some connections.
 Virtual memory includes up to 40 MiB of stacks that glibc keeps for reuse after their threads have ended.
-The bytes on disk include up to 16 MiB of delivery attempts in the journal of the permanent webhook."""
+The journal of the permanent webhook keeps up to 16 MiB of delivery attempts."""
 
 
 def judge(samples: Sequence[Sample]) -> list[Growth]:
@@ -135,6 +137,13 @@ def gauges(server: Server) -> dict[str, float]:
     return found
 
 
+@functools.cache
+def webhook_journal_id(data: pathlib.Path) -> str:
+    """Returns the shard ID of the permanent webhook's journal, which is also the name of its directory."""
+    subscriptions = json.loads(tool("inspect", "--json", data).stdout)["subscriptions"]
+    return next(one["journal"]["id"] for one in subscriptions if one["name"] == "kept-hook")
+
+
 def counts(server: ConnectorServer) -> dict[str, float]:
     """Every gauge, and what the system says. Write-ahead logs grow to a limit, so that their room does not count."""
     status = pathlib.Path(f"/proc/{server.process.pid}/status").read_text()
@@ -146,9 +155,15 @@ def counts(server: ConnectorServer) -> dict[str, float]:
         for name in names:
             with contextlib.suppress(FileNotFoundError):
                 room += 0 if "wal" in name else os.stat(f"{folder}/{name}").st_blocks * 512
+    journal = 0
+    data = server.directory / "data"
+    for path in data.glob(f"shards/*/{webhook_journal_id(data)}/*"):
+        with contextlib.suppress(FileNotFoundError):
+            journal += path.stat().st_blocks * 512
     children = len(server.descendants())
     return gauges(server) | {
-        "memory of its own": memory, "child processes": children, "files": files, "bytes on disk": room}
+        "memory of its own": memory, "child processes": children, "files": files, "bytes on disk": room - journal,
+        "webhook journal": journal}
 
 
 # Asking
