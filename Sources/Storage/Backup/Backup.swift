@@ -141,11 +141,15 @@ public final class Backups: BackupSource, Sendable {
             continuation.resume(returning: .failure(isClosed ? .stopping : .noQuiet))
           }
         }
-        catalog.view { [self] view in
+        // The catalog stays paused until every lane has its snapshot. Otherwise, the removal of a shard that is in the
+        // view could reach its lane first, as part of a batch of jobs that was queued earlier.
+        catalog.pauseChanges { [self] in
+          let view = Result { () throws(MetaError) in try SQLiteDatabase.view(of: catalog.path) }
           let now = time.now
           onAllLanes {
             $1($0.backup.snapshot(lost))
-          } then: { (lanes: [LaneSnapshot?]) in
+          } then: { [self] (lanes: [LaneSnapshot?]) in
+            catalog.resumeChanges()
             let known = lanes.compactMap(\.self)
             guard known.count == lanes.count else {
               return continuation.resume(returning: .failure(.stopping))
@@ -331,15 +335,6 @@ extension SQLiteDatabase {
   }
 }
 
-extension SQLiteMeta {
-  /// Opens a view of the catalog. `reply` runs on the store's executor, so the catalog cannot change until it returns.
-  func view(reply: @escaping @Sendable (Result<SQLiteDatabase, MetaError>) -> Void) {
-    executor.execute { [self] in
-      reply(Result { () throws(MetaError) in try SQLiteDatabase.view(of: path) })
-    }
-  }
-}
-
 extension SQLiteCheckpoint {
   /// Deletes the rows of `segments`, and of all segments of `shards`, from the database at `path`.
   fileprivate static func forget(
@@ -349,10 +344,17 @@ extension SQLiteCheckpoint {
     let database = try SQLiteDatabase(path: path)
     defer { database.close() }
     try database.transaction { () throws(MetaError) in
-      let one = try database.prepare("DELETE FROM segments WHERE shard = ? AND base_offset = ?")
+      // A checkpoint that was running at the snapshot may have added records to a trimmed segment, which then stays.
+      let one = try database.prepare(
+        "DELETE FROM segments WHERE shard = ? AND base_offset = ? AND end_offset = ?")
+      let trim = try database.prepare(
+        "UPDATE shards SET earliest = max(earliest, ?) WHERE shard = ?")
       for segment in segments {
-        try one.bind(.unsigned(segment.shard.rawValue), .unsigned(segment.baseOffset.rawValue))
+        let (shard, end) = (segment.shard.rawValue, segment.endOffset.rawValue)
+        try one.bind(.unsigned(shard), .unsigned(segment.baseOffset.rawValue), .unsigned(end))
         try one.run()
+        try trim.bind(.unsigned(end), .unsigned(shard))
+        try trim.run()
       }
       // The shards' own rows stay, because the log may contain frames that continue them.
       let all = try database.prepare("DELETE FROM segments WHERE shard = ?")

@@ -10,6 +10,8 @@ struct CheckpointPlan: Sendable {
     var row: ShardCheckpoint
     /// The shard's last segment, which the checkpoint continues if it has space.
     var open: SegmentCheckpoint?
+    /// The records that recovery found in no segment. They are recorded so that backups report them too.
+    var lost: SegmentCheckpoint?
     /// Trimmed frames that precede `entries`. Only their deduplication metadata is stored.
     var trimmed: [FrameEntry]
     var entries: [FrameEntry]
@@ -99,6 +101,7 @@ package final class Checkpointer: Sendable {
     outcome.change.removedShards = plan.removedShards
     for shard in plan.shards where !shard.isSkipped {
       outcome.change.shards.append(shard.row)
+      if let lost = shard.lost { outcome.change.segments.append(lost) }
       outcome.change.removedSegments += shard.removed.map { ($0.shard, $0.baseOffset) }
     }
     for segments in outcome.written { outcome.change.segments += segments }

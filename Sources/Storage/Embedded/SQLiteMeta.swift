@@ -24,6 +24,7 @@ public final class SQLiteMeta: MetaStore {
     /// Nil before the first use, and after `close`, because SQLite does not close a database that has statements.
     var table: SQLiteEntryTable?
     var isClosed = false
+    var isPaused = false
     var isLogPreallocated = false
   }
 
@@ -140,11 +141,27 @@ public final class SQLiteMeta: MetaStore {
 
   public func close(reply: @escaping @Sendable () -> Void) {
     executor.execute { [self] in
+      queue.value.isPaused = false
       commitQueued()
       queue.value.isClosed = true
       queue.value.table = nil
       database.close()
       reply()
+    }
+  }
+
+  /// Queues changes without committing them until `resumeChanges` is called. `reply` runs on the store's executor.
+  package func pauseChanges(then reply: @escaping @Sendable () -> Void) {
+    executor.execute { [self] in
+      queue.value.isPaused = true
+      reply()
+    }
+  }
+
+  package func resumeChanges() {
+    executor.execute { [self] in
+      queue.value.isPaused = false
+      commitQueued()
     }
   }
 
@@ -159,6 +176,7 @@ public final class SQLiteMeta: MetaStore {
   }
 
   private func commitQueued() {
+    guard !queue.value.isPaused else { return }
     let requests = queue.value.requests
     queue.value.requests = []
     guard !requests.isEmpty else { return }

@@ -173,8 +173,9 @@ package final class ShardLog {
     trimmedOfFlushing = 0
     let limits = retention.segmentLimits(options)
     return CheckpointPlan.Shard(
-      row: row, open: segments.last, trimmed: trimmedFlushing, entries: flushing,
-      removed: trimmedSegments,
+      row: row, open: segments.last.flatMap { $0.isLost ? nil : $0 },
+      lost: segments.first.flatMap { $0.isLost ? $0 : nil },
+      trimmed: trimmedFlushing, entries: flushing, removed: trimmedSegments,
       segmentBytesMax: limits.bytes, segmentMillisecondsMax: limits.milliseconds,
       evictedSegmentMillisecondsMax: evictedSegmentMillisecondsMax)
   }
@@ -273,6 +274,16 @@ extension Retention {
 }
 
 extension SegmentCheckpoint {
+  /// Represents lost records as a segment without a file, which is reported like any other missing segment.
+  package init(lost offsets: Range<Offset>, of shard: ShardID, at time: Timestamp) {
+    self.init(
+      shard: shard, baseOffset: offsets.lowerBound, endOffset: offsets.upperBound, bytes: 1,
+      firstTimestamp: time, lastTimestamp: time)
+  }
+
+  /// Whether `init(lost:of:at:)` created this segment. No frame is that small.
+  var isLost: Bool { bytes == 1 }
+
   /// Whether a frame can continue this segment. Searches by time require that timestamps never decrease within one.
   package func fits(_ frameBytes: Int, at time: Timestamp, bytesMax: Int, millisecondsMax: Int64)
     -> Bool

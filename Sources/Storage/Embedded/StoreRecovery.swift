@@ -251,8 +251,15 @@ package struct StoreRecovery {
     for row in state.shards {
       let own = segments.drop { $0.shard < row.shard }.prefix { $0.shard == row.shard }
       segments = segments[own.endIndex...]
-      lane.add(
-        ShardLog(row, segments: Array(own), hasStoredStamps: stamped.contains(row.shard)))
+      // A backup of version 0.3.0 or earlier can lack the first segments of a shard.
+      var lost: [SegmentCheckpoint] = []
+      if case let start = own.first?.baseOffset ?? row.tail, row.earliest < start {
+        let time = own.first?.firstTimestamp ?? row.lastTimestamp
+        lost.append(SegmentCheckpoint(lost: row.earliest..<start, of: row.shard, at: time))
+      }
+      let shard = ShardLog(row, segments: lost + own, hasStoredStamps: stamped.contains(row.shard))
+      lane.add(shard)
+      if !lost.isEmpty { lane.markDirty(shard) }
     }
     return lane
   }

@@ -1,6 +1,9 @@
 """Corruption is reported by backups, restores and readers, and does not hide the intact records before it."""
 
+import contextlib
 import json
+import shutil
+import sqlite3
 
 import pytest
 
@@ -135,3 +138,29 @@ def test_an_io_error_is_a_problem_until_the_shard_can_be_read_again(fresh):
     assert tool("cluster", "status", "--url", f"http://127.0.0.1:{server.port}").returncode == 1
     saved.replace(segment)
     until(lambda: not kinds(problems(server)), interval=0.2)
+
+
+def test_records_that_an_old_backup_omitted_are_reported_and_can_be_trimmed(fresh, tmp_path):
+    """A backup of version 0.3.0 could list a shard without its segments."""
+    server, segment = start_with_records(fresh)
+    assert server.stop() == 0
+    shutil.rmtree(segment.parent)
+    with contextlib.closing(sqlite3.connect(data(server) / "lanes/0/checkpoint.db")) as database, database:
+        assert database.execute("DELETE FROM segments WHERE end_offset = 1000").rowcount == 1
+    verified = tool("verify", data(server))
+    assert verified.returncode == 1 and segment.name in verified.stdout, verified
+
+    server.start()
+    assert server.read("s", 0, from_="500").json["code"] == "damaged"
+    assert segment.name in warnings(server)
+    assert tool("backup", tmp_path / "backup.tar", "--url", server.url).returncode == 1
+    assert server.append("s", "new", shard=0).status == 200
+    assert server.stop() == 0
+
+    server.start()
+    assert server.request("POST", "/v1/streams/s/shards/0:trim", {"before": "1000"}).status == 200
+    assert [record["value"] for record in server.read_all("s", 0)] == ["new"]
+    assert len(server.read_all("s", 1)) == 10
+    assert tool("backup", tmp_path / "backup.tar", "--url", server.url).returncode == 0
+    assert server.stop() == 0
+    assert tool("verify", data(server)).returncode == 0

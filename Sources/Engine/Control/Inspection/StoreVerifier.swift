@@ -53,7 +53,7 @@ extension StoreInspector {
     }
   }
 
-  /// Checks that each shard's segments are contiguous from its earliest record to the start of the write-ahead log.
+  /// Checks that each shard's segments are contiguous up to the start of the write-ahead log.
   private func checkShards(
     _ shards: [ShardLog], _ catalog: CatalogContents?, _ findings: inout [StoreFinding]
   ) {
@@ -82,13 +82,6 @@ extension StoreInspector {
             directory,
             "the segments end at offset \(last.endOffset), but the write-ahead log starts at "
               + "\(logStart)"))
-      }
-      if let first = shard.segments.first, first.baseOffset > shard.earliest {
-        findings.append(
-          .damage(
-            directory,
-            "no segment contains the records from offset \(shard.earliest) up to "
-              + "\(first.baseOffset)"))
       }
     }
   }

@@ -149,11 +149,8 @@ final class ClusterContents: ArchiveContents {
   private func skip(to end: Offset, _ state: inout CurrentShard, _ reason: String) throws {
     try lease.confirm()
     state.segments.finish()
-    let time = state.row.lastTimestamp
     change.segments.append(
-      SegmentCheckpoint(
-        shard: state.shard.id, baseOffset: state.next, endOffset: end, bytes: 1,
-        firstTimestamp: time, lastTimestamp: time))
+      SegmentCheckpoint(lost: state.next..<end, of: state.shard.id, at: state.row.lastTimestamp))
     report([
       Corruption(
         file: state.shard.name, position: 0,
