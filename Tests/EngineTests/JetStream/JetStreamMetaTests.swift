@@ -87,10 +87,10 @@ final class JetStreamMetaFixture: MetaStoreFixture {
     let store = try await fixture.open()
     _ = try await store.put("b", "sum", "0", if: .absent).get()
     var undecided = 0
-    // Each server, including the leader, fails and recovers in turn. On a busy machine the failures can overlap, so
-    // that there is no quorum for a while.
+    // Each server, including the leader, fails and recovers in turn.
     for index in 0..<3 {
       undecided += try await Self.addTwenty(in: store)
+      try await cluster.waitUntilHealthy()
       cluster.signal(index, signal)
       undecided += try await Self.addTwenty(in: store)
       if signal == SIGKILL { await cluster.start(index) } else { cluster.signal(index, SIGCONT) }

@@ -69,6 +69,7 @@ import Wire
     }
     for index in 0..<3 {
       try await append(30)
+      try await cluster.waitUntilHealthy()
       cluster.signal(index, SIGKILL)
       try await append(30)
       await cluster.start(index)

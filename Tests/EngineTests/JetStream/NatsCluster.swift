@@ -32,6 +32,7 @@ final class NatsCluster: Sendable {
   }
 
   let ports: [UInt16]
+  private let monitoringPorts: [UInt16]
   private let directory = TemporaryDirectory()
   private let servers: Mutex<[Server]>
   /// The kernel kills the servers when the thread that started them exits, so this thread must outlive them.
@@ -41,6 +42,7 @@ final class NatsCluster: Sendable {
     let count = options.servers
     let ports = (0..<2 * count).map { _ in heldPort() }
     self.ports = Array(ports[..<count])
+    monitoringPorts = (0..<count).map { _ in heldPort() }
     let routes = ports[count...].map { "\"nats://127.0.0.1:\($0)\"" }.joined(separator: ", ")
     let export =
       options.exportsSyncService ? "{service: \"\(Self.syncService)\", response_type: stream}" : ""
@@ -52,6 +54,7 @@ final class NatsCluster: Sendable {
       let text = """
         server_name: n\(index)
         listen: 127.0.0.1:\(ports[index])
+        http: 127.0.0.1:\(monitoringPorts[index])
         \(options.top)
         jetstream { store_dir: "\(directory.path)/\(index)"
         \(options.jetStream) }
@@ -107,6 +110,26 @@ final class NatsCluster: Sendable {
       ])
     }
     servers.withLock { $0[index].process = process }
+  }
+
+  /// Waits until `/healthz` of every server returns 200, as docs/cluster.md requires before a server is stopped.
+  ///
+  /// A replica that is still catching up counts as failed. If a second server fails meanwhile, the stream can remain
+  /// without a leader until that server returns.
+  func waitUntilHealthy() async throws {
+    for port in monitoringPorts {
+      let status = await onThread {
+        let curl = Self.spawn([
+          "/usr/bin/env", "curl", "--silent", "--fail", "--output", "/dev/null", "--noproxy", "*",
+          "--max-time", "10", "--retry", "120", "--retry-delay", "1", "--retry-max-time", "120",
+          "--retry-all-errors", "http://127.0.0.1:\(port)/healthz",
+        ])
+        var status: CInt = -1
+        while waitpid(curl, &status, 0) < 0, errno == EINTR {}
+        return status
+      }
+      try #require(status == 0, "A NATS server did not become healthy within two minutes.")
+    }
   }
 
   /// Sends a signal to one server, and reaps the process after SIGKILL.
