@@ -56,12 +56,23 @@ extension [CopyDifference] {
   private static let lastingMax = 8
 
   /// Keeps the latest difference of each cause. Lasting ones are unrelated to each other, so several are kept.
-  package mutating func note(_ difference: CopyDifference) {
-    removeAll {
-      $0.cause == difference.cause && ($0.cause != .lasting || $0.message == difference.message)
+  /// A program repeats its findings in every run. Those may have been dismissed, so they never replace later ones.
+  /// Returns whether the list has changed.
+  @discardableResult
+  package mutating func note(_ difference: CopyDifference) -> Bool {
+    func isRelated(_ other: CopyDifference) -> Bool {
+      other.cause == difference.cause
+        && (other.cause != .lasting || other.message == difference.message)
     }
+    if contains(where: { $0 == difference || isRelated($0) && $0.at > difference.at }) {
+      return false
+    }
+    removeAll(where: isRelated)
     append(difference)
     let lasting = indices.filter { self[$0].cause == .lasting }
-    if lasting.count > Self.lastingMax { remove(at: lasting[0]) }
+    guard lasting.count > Self.lastingMax,
+      let oldest = lasting.min(by: { self[$0].at < self[$1].at })
+    else { return true }
+    return remove(at: oldest) != difference
   }
 }

@@ -460,10 +460,8 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     } else if trace?["type"]?.asString == "EMPTY" {
       position.differences.removeAll(where: \.cause.needsReplacement)
       store()
-    } else if let gap = CopyDifference(trace?["gap"], cause: .table),
-      !position.differences.contains(gap)
+    } else if let gap = CopyDifference(trace?["gap"], cause: .table), position.differences.note(gap)
     {
-      position.differences.note(gap)
       store()
     }
   }
