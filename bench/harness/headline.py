@@ -12,7 +12,7 @@ DEFAULTS = {"BENCH_RUNS": "3", "BENCH_SECONDS": str(SECONDS_MIN)}
 BENCHMARKS: dict[str, tuple[int, dict[str, str]]] = {
     "append": (690, {}),
     "realistic-append": (205, {"REALISTIC_PARTS": "all"}),
-    "background": (430, {}),
+    "background": (1150, {}),
     "application": (55, {}),
     "latency": (245, {}),
     "catchup": (20, {}),
