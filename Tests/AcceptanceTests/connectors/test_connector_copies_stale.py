@@ -54,6 +54,13 @@ def difference(server, name="copied"):
     return wait_for_problem(server, name, "copy_differs")
 
 
+def restore(server, directory, backup):
+    server.kill()
+    shutil.rmtree(server.directory / "data")
+    Cli(directory).run("restore", backup, "--data", server.directory / "data")
+    server.start()
+
+
 def repair(copy, *expected):
     copy.repair("copy_differs")
     copy.expect(*expected)
@@ -193,14 +200,33 @@ def test_a_restore_from_before_the_first_checkpoint_is_listed(server, export, tm
     put(server, (1, 1))
     copy = Copy(server, database, "copied", "items")
     copy.expect((1, 1))
-    server.kill()
-    shutil.rmtree(server.directory / "data")
-    Cli(tmp_path).run("restore", "backup.tar", "--data", server.directory / "data")
-    server.start()
+    restore(server, tmp_path, "backup.tar")
     if not has_connector:
         Copy(server, database, "copied", "items")
     assert "restored" in difference(server)["message"]
     repair(copy)
+
+
+def test_a_dismissed_difference_does_not_hide_a_later_restore(server, export, tmp_path):
+    Cli(tmp_path, server).run("backup", "first.tar")
+    put(server, (1, 1))
+    export().expect((1, 1))
+    restore(server, tmp_path, "first.tar")
+    # The program saves this difference in the database, and reports it again in every run.
+    copy = export()
+    assert "the server lost" in difference(server)["message"]
+    server.act("copied", "dismiss")
+    wait_for_no_problems(server, "copied")
+    put(server, (2, 2))
+    copy.expect((1, 1), (2, 2))
+    Cli(tmp_path, server).run("backup", "second.tar")
+    put(server, (3, 3))
+    copy.expect((1, 1), (2, 2), (3, 3))
+    restore(server, tmp_path, "second.tar")
+    put(server, (4, 4))
+    copy.expect((1, 1), (2, 2), (3, 3), (4, 4))
+    assert "restored or copied" in difference(server)["message"]
+    repair(copy, (2, 2), (4, 4))
 
 
 def test_overwrite_of_a_change_stream_is_listed_until_it_is_dismissed_or_repaired(server, export):
