@@ -3,9 +3,13 @@
 Cases of the negative kind are left exactly as they were made, and so is a part of the others.
 """
 
+import contextlib
 import hashlib
+import time
+import urllib.parse
 
 import schemathesis
+import urllib3
 
 STREAMS = ["orders", "clicks", "images"]
 SUBSCRIPTIONS = ["billing", "hooks"]
@@ -18,6 +22,7 @@ FORMS = [
     "application/octet-stream;framing=length", "application/octet-stream;framing=newline",
 ]
 PLACES = ["earliest", "tail", "0", "-2", "@2026-01-01T00:00:00Z"]
+LIVE_SECONDS = 0.5
 
 
 def choice(case, salt, options):
@@ -34,8 +39,25 @@ def lines(context, value):
     return (value if isinstance(value, str) else f"no text: {value}").encode("utf-8", "replace")
 
 
+def limit_live_response(response, **_):
+    """Keeps the first lines of a live NDJSON response, which may never end. Schemathesis limits only event streams."""
+    is_live = "live" in urllib.parse.parse_qs(urllib.parse.urlsplit(response.url).query)
+    is_ndjson = response.headers.get("Content-Type", "").startswith("application/x-ndjson")
+    if not (is_live and is_ndjson and response.raw.chunked):
+        return
+    content, deadline = b"", time.monotonic() + LIVE_SECONDS
+    response.raw.connection.sock.settimeout(LIVE_SECONDS)
+    with response, contextlib.suppress(urllib3.exceptions.ReadTimeoutError):
+        for chunk in response.raw.stream(decode_content=True):
+            content += chunk
+            if time.monotonic() > deadline:
+                break
+    response._content = content[:content.rfind(b"\n") + 1]
+
+
 @schemathesis.hook
 def before_call(context, case, kwargs):
+    kwargs["hooks"] = {"response": limit_live_response}
     operation = case.operation.definition.raw.get("operationId")
     if operation != "streamMessages" and case.path_parameters.get("subscription") == LISTENED:
         # Schemathesis asks again for names that it saw in answers; this one is not to be paused or moved.

@@ -124,7 +124,7 @@ def operations_of(tags):
     return {name for name, own in found.items() if not tags or bool(own & chosen) != tags.startswith("^")}
 
 
-def check(server, extent):
+def check(server, extent, timeout):
     """Schemathesis's exit code; `extent` is what it is told of how far to go."""
     with tempfile.TemporaryDirectory(prefix="millrace-contract-") as directory:
         settings = pathlib.Path(directory) / "schemathesis.toml"
@@ -136,7 +136,7 @@ def check(server, extent):
             [sys.executable, "-m", "schemathesis.cli", "--config-file", settings, "run",
              description, "--url", server.url, *extent,
              "--suppress-health-check", "all", "--warnings", "off", "--no-color", "--max-failures", "20"],
-            cwd=directory,
+            cwd=directory, timeout=timeout,
             env={**os.environ, "PYTHONPATH": str(ROOT / "Tests"), "SCHEMATHESIS_HOOKS": "contract_hooks"},
         ).returncode
 
@@ -180,8 +180,13 @@ def main():
         writer = Writer(server)
         writer.round()
         writer.start()
-        if check(server, extent) != 0:
-            faults.append("schemathesis found what stands above")
+        # Schemathesis checks `--max-time` only between requests.
+        timeout = None if arguments.examples else arguments.seconds + 300
+        try:
+            if check(server, extent, timeout) != 0:
+                faults.append("schemathesis found what stands above")
+        except subprocess.TimeoutExpired:
+            faults.append(f"Schemathesis did not finish in {timeout} seconds. Look for a response that never ends.")
         writer.is_over.set()
         writer.join(30)
         answers = response_counts(server)

@@ -1,5 +1,6 @@
 """openapi.yaml against the running server: requests made up from it, good and bad, and what it says of the answers."""
 
+import json
 import subprocess
 import sys
 
@@ -22,6 +23,23 @@ def test_every_operation_keeps_to_its_description(tags):
          *(["--examples", "15"] if LONG else ["--examples", "2", "--phases", "examples,fuzzing"])],
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=1800)
     assert done.returncode == 0, done.stdout[-8000:]
+
+
+def test_the_contract_test_stops_reading_a_live_statement(fresh, monkeypatch):
+    # Only the CI level installs Schemathesis.
+    monkeypatch.syspath_prepend(ROOT / "Tests")
+    import contract_hooks
+    import requests
+
+    monkeypatch.setattr(contract_hooks, "LIVE_SECONDS", 5)
+    server = fresh().start()
+    server.create("orders")
+    server.append("orders", {"n": 1})
+    response = requests.post(
+        f"http://127.0.0.1:{server.port}/v1/sql?live=ndjson", json={"sql": "SELECT n FROM orders"}, stream=True,
+        timeout=60, hooks={"response": contract_hooks.limit_live_response})
+    assert response.raw.closed
+    assert json.loads(response.content.splitlines()[0])["value"] == {"n": 1}
 
 
 def test_owners_stale_rows_and_problem_actions_match_their_description(fresh, tmp_path):
