@@ -44,6 +44,8 @@ headers = {{ Authorization = "Bearer {token}" }}
 [checks]
 enabled = false
 {checks}
+# These are the defaults and 412, because preconditions are evaluated before the content (RFC 9110, section 13.2.1).
+negative_data_rejection.expected-statuses = [400, 401, 403, 404, 405, 406, 409, 412, 415, 422, 428, 429, "5xx"]
 [cache]
 enabled = false
 # An action makes no resource, and what its body names may be what is not there.
