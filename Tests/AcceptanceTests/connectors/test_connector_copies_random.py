@@ -129,9 +129,12 @@ class Pipeline:
         select, where = settings.get("select", "*"), settings.get("where", "true")
         return self.source.execute(f"SELECT {select} FROM {table} WHERE {where}")
 
+    def problems(self):
+        return problems_of(self.server, "source", "buckets", *(copy.name for copy in self.copies))
+
     def follow_actions(self, counts):
         """Performs each new action once. Returns the listed problems."""
-        problems = problems_of(self.server, "source", "buckets", *(copy.name for copy in self.copies))
+        problems = self.problems()
         for problem in problems:
             if problem in self.handled:
                 continue
@@ -152,6 +155,8 @@ class Pipeline:
         self.source.execute("DELETE FROM items WHERE id < 0", f"INSERT INTO items (id, n) VALUES (-1, {marker})")
         expected = {copy: self.expected_rows(settings) for copy, settings in self.copies.items()}
         action_counts = collections.Counter()
+        # A reset can cancel the previous round's replacement, and the same problem is then listed again.
+        self.handled.clear()
 
         def differences():
             for copy, table in expected.items():
@@ -164,7 +169,7 @@ class Pipeline:
             time.sleep(0.2)
             return not self.follow_actions(action_counts) and not any(differences())
 
-        until(has_settled, seconds=2 * PATIENCE, description=lambda: "\n".join(
+        until(has_settled, seconds=2 * PATIENCE, description=lambda: f"{self.problems()}\n" + "\n".join(
             f"{name} {text}\n{describe(self.server, name)}" for name, text in [("source", ""), *differences()]))
 
 

@@ -151,6 +151,20 @@ def test_changed_settings_stay_listed_until_the_table_is_replaced(server, export
     repair(copy, (11, 1))
 
 
+def test_a_reset_that_cancels_a_replacement_lists_the_same_difference_again(server, export):
+    put(server, (1, 1), (2, 2))
+    copy = export()
+    copy.expect((1, 1), (2, 2))
+    update(server, copy.name, where="n > 1")
+    problem = difference(server)
+    with copy.paused():
+        perform_action(server, problem)
+        wait_for_no_problems(server, copy.name)
+        server.act(copy.name, "reset")
+    assert difference(server) == problem
+    repair(copy, (2, 2))
+
+
 def test_a_reset_into_an_empty_table_resolves_changed_settings(server, export):
     put(server, (1, 1))
     copy = export()
