@@ -96,6 +96,14 @@ def before_call(context, case, kwargs):
         be_a_read(case)
 
 
+@schemathesis.check
+def precondition_was_sent(context, response, case):
+    """Status 412 counts as the rejection of an invalid request, so only a conditional request may receive it."""
+    if response.status_code == 412:
+        headers = response.request.headers
+        assert "If-Match" in headers or "If-None-Match" in headers, "A request without a precondition received 412."
+
+
 def be_a_subscription(case):
     """What a schema cannot say: the streams that there are, and what is a URL."""
     body = case.body

@@ -35,6 +35,7 @@ CHECKS = [
     "not_a_server_error", "status_code_conformance", "content_type_conformance",
     "response_headers_conformance", "response_schema_conformance", "negative_data_rejection",
     "unsupported_method", "allow_header_conformance", "ensure_resource_availability", "ignored_auth",
+    "precondition_was_sent",
 ]
 SETTINGS = """
 hooks = "contract_hooks"
