@@ -71,8 +71,10 @@ enum SharedExecutor {
 @Suite(.needsNats, .nats) struct JetStreamLogsTests {
   private let log = ReplicatedLogName("log")
 
-  private func withLogs(_ name: String, _ body: (JetStreamLogs) async throws -> Void) async throws {
-    let logs = try await SuiteNatsCluster.cluster().logs(name)
+  private func withLogs(
+    _ name: String, replicas: Int = 3, _ body: (JetStreamLogs) async throws -> Void
+  ) async throws {
+    let logs = try await SuiteNatsCluster.cluster().logs(name, replicas: replicas)
     defer { logs.close() }
     try await logs.create(log, ReplicatedLogSettings(subjects: ["log.>"])).get()
     try await body(logs)
@@ -90,20 +92,25 @@ enum SharedExecutor {
       #expect(all.map { String(buffer: $0.payload) } == (1...20).map { "\($0)" })
       #expect(all.map(\.subject) == (1...20).map { "log.\($0 % 3)" })
       #expect(all.map(\.messageID) == (1...20).map { "\($0)" })
-      let some = try await logs.read(log, subject: "log.1", from: 5).get()
+      let some = try await complete(logs, subject: "log.1", from: 5, count: 5)
       #expect(some.map(\.sequence) == [7, 10, 13, 16, 19])
       #expect(try await logs.read(log, from: 21).get().isEmpty)
-      #expect(try await logs.read(log, from: 3, bytesMax: 1).get().map(\.sequence) == [3])
+      #expect(try await complete(logs, from: 3, bytesMax: 1, count: 1).map(\.sequence) == [3])
     }
   }
 
-  /// Reads until an up-to-date replica responds.
-  private func complete(_ logs: JetStreamLogs, from first: UInt64 = 1, count: Int) async throws
-    -> [LoggedMessage]
-  {
+  /// Reads until a replica returns `count` messages. Any replica may answer, including one that has
+  /// not yet applied an acknowledged append or purge.
+  private func complete(
+    _ logs: JetStreamLogs, subject: String? = nil, from first: UInt64 = 1,
+    bytesMax: Int = 64 << 20, count: Int
+  ) async throws -> [LoggedMessage] {
+    let start = ContinuousClock.now
     while true {
-      let messages = try await logs.read(log, from: first, bytesMax: 64 << 20).get()
-      if messages.count >= count { return messages }
+      let messages = try await logs.read(log, subject: subject, from: first, bytesMax: bytesMax)
+        .get()
+      if messages.count == count { return messages }
+      try #require(.now - start < .seconds(120), "The log returns \(messages.map(\.sequence)).")
     }
   }
 
@@ -177,22 +184,39 @@ enum SharedExecutor {
     }
   }
 
-  @Test func `a watch delivers the last message per subject, then all new ones`() async throws {
-    try await withLogs("watch") { logs in
-      for index in 1...5 {
-        _ = try await logs.append("\(index)", to: "log.\(index % 2)", of: log, id: "\(index)").get()
-      }
-      let (messages, received) = AsyncStream.makeStream(of: LoggedMessage.self)
-      logs.watch(log, on: SharedExecutor.one) { received.yield($0) }
-      var numbers = messages.map(\.sequence).makeAsyncIterator()
+  /// Appends five messages to two subjects in turn, and returns the sequence numbers of a new watch.
+  private func watchAfterFiveMessages(_ logs: JetStreamLogs) async throws -> AsyncStream<UInt64> {
+    for index in 1...5 {
+      _ = try await logs.append("\(index)", to: "log.\(index % 2)", of: log, id: "\(index)").get()
+    }
+    let (numbers, received) = AsyncStream.makeStream(of: UInt64.self)
+    logs.watch(log, on: SharedExecutor.one) { received.yield($0.sequence) }
+    return numbers
+  }
+
+  @Test func `a watch starts with the last message of each subject`() async throws {
+    try await withLogs("watch-start", replicas: 1) { logs in
+      var numbers = try await watchAfterFiveMessages(logs).makeAsyncIterator()
       #expect(await numbers.next() == 4)
       #expect(await numbers.next() == 5)
+    }
+  }
+
+  @Test func `a watch of a replicated log delivers messages in order without gaps`() async throws {
+    try await withLogs("watch") { logs in
+      var numbers = try await watchAfterFiveMessages(logs).makeAsyncIterator()
+      // NATS may place the consumer on a replica that lags, whose last messages are older ones.
+      let first = try #require(await numbers.next())
+      try #require(first <= 4)
       await withTaskGroup { group in
         for index in 6...2500 {
           group.addTask { _ = await logs.append("", to: "log.0", of: log, id: "\(index)") }
         }
       }
-      for index in 6...2500 as ClosedRange<UInt64> { #expect(await numbers.next() == index) }
+      for expected in first + 1...2500 {
+        let number = await numbers.next()
+        try #require(number == expected)
+      }
     }
   }
 }
