@@ -119,7 +119,8 @@ public protocol ReplicatedLogs: AnyObject, Sendable {
     prefix: String, on executor: any Executor, reply: @escaping Reply<[ReplicatedLogName]>)
 
   /// Calls `receive` on `executor` with the last message of each subject and then with every new message, in order and
-  /// without gaps, across reconnections and server failures.
+  /// without gaps, across reconnections and server failures. The watch may start on a replica that lags, so its first
+  /// messages can be outdated. A caller that needs the current state waits for a marker, as `MetaBarrier` does.
   func watch(
     _ log: ReplicatedLogName, on executor: any Executor,
     receive: @escaping @Sendable (LoggedMessage) -> Void)

@@ -72,11 +72,13 @@ enum SharedExecutor {
   private let log = ReplicatedLogName("log")
 
   private func withLogs(
-    _ name: String, replicas: Int = 3, _ body: (JetStreamLogs) async throws -> Void
+    _ name: String, replicas: Int = 3, keepsLastOnly: Bool = false,
+    _ body: (JetStreamLogs) async throws -> Void
   ) async throws {
     let logs = try await SuiteNatsCluster.cluster().logs(name, replicas: replicas)
     defer { logs.close() }
-    try await logs.create(log, ReplicatedLogSettings(subjects: ["log.>"])).get()
+    let settings = ReplicatedLogSettings(subjects: ["log.>"], keepsLastOnly: keepsLastOnly)
+    try await logs.create(log, settings).get()
     try await body(logs)
   }
 
@@ -203,17 +205,16 @@ enum SharedExecutor {
   }
 
   @Test func `a watch of a replicated log delivers messages in order without gaps`() async throws {
-    try await withLogs("watch") { logs in
-      var numbers = try await watchAfterFiveMessages(logs).makeAsyncIterator()
-      // NATS may place the consumer on a replica that lags, whose last messages are older ones.
-      let first = try #require(await numbers.next())
-      try #require(first <= 4)
+    try await withLogs("watch", keepsLastOnly: true) { logs in
+      // NATS may place the consumer on a replica that lags, and that still has messages 1 to 3.
+      var numbers = try await watchAfterFiveMessages(logs).drop { $0 < 4 }.makeAsyncIterator()
+      #expect(await numbers.next() == 4)
       await withTaskGroup { group in
         for index in 6...2500 {
-          group.addTask { _ = await logs.append("", to: "log.0", of: log, id: "\(index)") }
+          group.addTask { _ = await logs.append("", to: "log.\(index)", of: log, id: "\(index)") }
         }
       }
-      for expected in first + 1...2500 {
+      for expected in 5...2500 as ClosedRange<UInt64> {
         let number = await numbers.next()
         try #require(number == expected)
       }
