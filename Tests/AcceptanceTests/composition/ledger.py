@@ -68,7 +68,8 @@ class Ledger(Resource):
         """`check_history` makes the comparison, because it is too expensive to repeat while polling."""
 
     def check_history(self):
-        expected = self.without_erased(self.acknowledged)
+        with self.graph.traffic_lock:
+            expected = self.without_erased(self.acknowledged)
         found = self.read(self.tenant.client)
         assert not duplicates(found), f"{self} has records twice"
         assert not expected - set(found), f"{self} lacks acknowledged records"
