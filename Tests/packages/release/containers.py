@@ -16,6 +16,7 @@ graphroot = "{folder}/root"
 runroot = "{folder}/run"
 """
 # The default limits can exceed those of the tests, which a container may not raise.
+# By default, the monitor of a Compose `exec` stays for five minutes, which is longer than `remove_containers` waits.
 SETTINGS = """[containers]
 log_driver = "k8s-file"
 default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
@@ -25,6 +26,7 @@ network_config_dir = "{folder}/networks"
 runtime = "runc"
 cgroup_manager = "cgroupfs"
 events_logger = "file"
+exit_command_delay = 20
 tmp_dir = "{folder}/tmp"
 """
 
