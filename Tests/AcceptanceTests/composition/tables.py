@@ -16,6 +16,7 @@ class TableView(AnyView):
     """Aggregates the latest record of each key. The rows of a shard must match a prefix of it, even if they are stale.
 
     `versions` has the modulus and reading of the current statement, followed by those of a pending replacement.
+    `replaced` has those of earlier statements, whose rows remain if the view stops before it publishes the differences.
     """
 
     def statement(self):
@@ -29,7 +30,7 @@ class TableView(AnyView):
         return self.statement()
 
     def start_over(self):
-        self.versions = [(self.modulus, Reading.of_rows(self.stream.log))]
+        self.versions, self.replaced = [(self.modulus, Reading.of_rows(self.stream.log))], []
 
     def rebuild(self):
         # The model could not tell which records a replacement misses if a later round trimmed them during a pause.
@@ -40,6 +41,8 @@ class TableView(AnyView):
     def sample(self):
         super().sample()
         if "replacement" not in self.status:
+            is_stale = "view_state" in self.response.json
+            self.replaced = self.replaced + self.versions[:-1] if is_stale else []
             del self.versions[:-1]
 
     def processed(self, modulus, reading):
@@ -59,7 +62,10 @@ class TableView(AnyView):
         if reading.log.is_deleted:
             return "reads a deleted stream"
         processed = [self.processed(*version) for version in self.versions]
-        assert any(entries is not None for entries in processed), f"The table never had the rows {self.values}"
+        if all(entries is None for entries in processed):
+            is_replaced = any(self.processed(*version) is not None for version in self.replaced)
+            assert is_replaced, f"The table never had the rows {self.values}"
+            return "has the rows of its previous statement"
         return "has a pending replacement" if len(processed) > 1 else describe_missing(reading.missing(processed[0]))
 
     def before_action(self, name):

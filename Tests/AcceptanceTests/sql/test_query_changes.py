@@ -122,3 +122,25 @@ def test_the_action_of_a_failed_rebuild_cancels_it(fresh):
     [request] = problem["action"]["requests"]
     assert server.request(request["method"], request["path"], request["body"]).status == 200
     assert rows(server, "v") == expected
+
+
+def test_a_view_whose_differences_exceed_a_quota_keeps_its_previous_rows_and_says_so(server):
+    append(server, "a", [{"n": n} for n in range(6)])
+    create(server, "views", "v", TOTALS.format(3))
+    previous = rows(server, "v")
+    patch(server, "streams/v", limits={"stored_bytes": "1"})
+    patch(server, "views/v?rebuild=true", sql=TOTALS.format(2))
+    status = wait_for(server, "/v1/views/v", lambda status: status["state"] == "failed")
+    assert "replacement" not in status and "stored_bytes" in status["last_error"]["message"]
+    for restarts in (False, True):
+        if restarts:
+            server.kill()
+            wait_for(server.start(), "/v1/views/v", lambda status: status["state"] == "failed")
+        page = server.get("/v1/views/v/rows").json
+        assert page["view_state"] == "failed"
+        assert {item["key"]: item["value"] for item in page["items"]} == previous == replay(server, "v")
+        assert server.get("/v1/views/v/rows?fresh=true").status == 409
+    patch(server, "streams/v", limits={"stored_bytes": None})
+    wait_for(server, "/v1/views/v", lambda status: status["state"] == "running")
+    expected = {"0": {"k": 0, "total": 6, "m": 2}, "1": {"k": 1, "total": 9, "m": 2}}
+    assert rows(server, "v") == expected == replay(server, "v")
