@@ -252,3 +252,23 @@ def test_a_view_publishes_while_cascades_continue(millrace, databases):
     for _ in range(2):
         until(newest_owner, lambda: describe(millrace, "in"), accept=lambda seen, n=bank.next_number: seen > n + 1)
     capture.verify()
+
+
+@pytest.mark.parametrize("databases", ["mysql"], indirect=True)
+def test_a_reset_does_not_publish_an_unfinished_repair(millrace, databases):
+    database = databases[0]
+    capture = Capture(millrace, Bank(database, random.Random(drawn_seed())), databases[1])
+    count = len(millrace.read_all("checking"))
+    # The locks delay the snapshot that would repair the cascade, so the stream has the balance of account 5 twice.
+    database.execute(
+        "SET autocommit = 0", "LOCK TABLES checking WRITE, owners WRITE",
+        "UPDATE checking SET balance = balance + 101.10 WHERE id = 0", "DELETE FROM owners WHERE id = 5", "COMMIT")
+    until(lambda: len(millrace.read_all("checking")) > count)
+    millrace.act("in", "pause")
+    millrace.wait_for("in", "paused")
+    millrace.act("in", "reset")
+    time.sleep(1)  # A view that holds back changes asks its source for a commit several times per second.
+    database.execute("UNLOCK TABLES", "SET autocommit = 1", "INSERT INTO owners VALUES (99)",
+                     "INSERT INTO checking (id, balance, owner, adviser) VALUES (5, 0, 99, 0)")
+    millrace.act("in", "resume")
+    capture.verify()

@@ -77,6 +77,13 @@ extension SourceNotes {
       start: start(of: stream), refresh: stream.shards.map(\.tail))
   }
 
+  /// Keeps a marked refresh open across a reset, until the source marks the start of its next snapshot. The stream's
+  /// tails must be current.
+  package mutating func reopenMarkedRefresh(of stream: Stream) {
+    beginRefresh(of: stream)
+    mirrors[stream.incarnation]?.isMarked = true
+  }
+
   /// Applies the mark of a snapshot's start or end.
   mutating func mark(_ stream: Stream, isEnd: Bool) {
     guard isEnd else {

@@ -22,7 +22,7 @@ final class ConnectorRunner {
   private var filterWarning: String?
   /// The latest checkpoint. The outer optional is nil until the journal has been read.
   private var checkpoint: ByteBuffer??
-  /// The checkpoint that the last reset discarded.
+  /// The checkpoint that the last reset discarded. A source needs it only until its next checkpoint.
   private var checkpointBeforeReset: ByteBuffer?
   private var sourceResendsRows = false
   /// Whether the last commit may have reached only some of its streams. The next run completes it.
@@ -336,6 +336,11 @@ final class ConnectorRunner {
     {
       states.notes.differences.note(difference)
     }
+    if opened.position == nil, let discarded = sourceNotes {
+      for route in start.routes where discarded.isMarked(route.stream) {
+        states.notes.reopenMarkedRefresh(of: route.stream)
+      }
+    }
     start.beginRefreshes(in: &states, hasPosition: opened.position != nil)
     let tables = TableAccess(
       engine: services.engine, queries: services.views.queries, on: runExecutor.executor)
@@ -440,7 +445,7 @@ final class ConnectorRunner {
 
   /// Replies with nil while the source's position is unknown.
   func findProgress(in streams: [Stream], reply: @escaping (SourceProgress?) -> Void) {
-    guard let state = lifecycle?.state, case let checkpoint? = checkpoint else { return reply(nil) }
+    guard let state = lifecycle?.state, checkpoint != nil else { return reply(nil) }
     var progress = SourceProgress(isStopped: [.paused, .failed, .backoff].contains(state))
     guard !streams.isEmpty else { return reply(progress) }
     if let source = run as? SourceRun {
@@ -451,7 +456,7 @@ final class ConnectorRunner {
     }
     // Only an operator can make such a source continue, so its views do not wait for it.
     guard !isWithinCommit || state == .paused || state == .failed else { return reply(progress) }
-    let notes = checkpoint?.withUnsafeReadableBytes { SourceStates(array: $0) }?.notes
+    let notes = sourceNotes
     let refreshed = runExecutor.executor.confine { [self, attempt] (isKnown: Bool) in
       guard isKnown, run == nil, self.attempt == attempt else { return reply(progress) }
       for stream in streams where notes?.isRefreshing(stream) != true {
@@ -462,6 +467,12 @@ final class ConnectorRunner {
     services.engine.refresh(streams.flatMap(\.shards), on: runExecutor.executor) {
       refreshed($0 == nil)
     }
+  }
+
+  /// A reset does not end a refresh, because the streams still have only a part of it.
+  private var sourceNotes: SourceNotes? {
+    let document = checkpoint.flatMap { $0 } ?? checkpointBeforeReset
+    return document?.withUnsafeReadableBytes { SourceStates(array: $0) }?.notes
   }
 
   private var differences: [CopyDifference] {
@@ -509,7 +520,9 @@ extension ConnectorRunner: RunClient {
   }
 
   func run(checkpointed position: ByteBuffer?) {
-    if runGeneration == settings.generation { checkpoint = position }
+    let isCurrent = runGeneration == settings.generation
+    if isCurrent { checkpoint = position }
+    if run is SourceRun { checkpointBeforeReset = isCurrent ? nil : position }
     counters.checkpointAt = now
     if (run as? SinkRun)?.hasProgressed ?? true { lifecycle?.checkpointed() }
   }
