@@ -8,7 +8,8 @@ package struct CheckpointRecovery {
   private(set) var commit: UInt64 = 0
   /// False if the latest commit is only in a target shard, where retention can remove it.
   private(set) var isInJournal = true
-  private var generation: UInt64 = 0
+  /// The settings generation of the latest commit.
+  private(set) var generation: UInt64 = 0
   private var newest: ByteBuffer?
   private var finishedRun: RunCheckpoint.Finished?
   /// When the latest commit became durable, or nil if there is none.

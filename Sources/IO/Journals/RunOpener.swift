@@ -195,8 +195,12 @@ package final class RunOpener {
       // Write the position to the journal now, because an idle run writes nothing and the target's frame could be
       // trimmed. This also clears the previous run's completion marker. A query always writes, which makes its epoch
       // durable and gives its first group a previous checkpoint.
-      journal.append(journal.checkpoint(opened.commit, position: opened.position)) {
-        [self] result in
+      var checkpoint = journal.checkpoint(opened.commit, position: opened.position)
+      if !owner.keepsState, let discarded = opened.positionBeforeReset {
+        // A connector still needs this position if it crashes before its first commit after the reset.
+        (checkpoint.generation, checkpoint.position) = (recovery.generation, discarded)
+      }
+      journal.append(checkpoint) { [self] result in
         reply(result.map { _ in opened }.mapError { CheckpointFailure($0) })
       }
     }

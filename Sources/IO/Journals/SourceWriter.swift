@@ -86,7 +86,8 @@ package final class SourceWriter {
   package func end(of shard: Shard) -> Offset { max(shard.tail, appenders[shard.id]?.end ?? .zero) }
 
   /// Commits `frames` together with `states`, the position to resume from. Commits become durable in call order.
-  package func commit(_ frames: [TargetFrame], _ states: ByteBuffer) {
+  /// - Parameter needsJournal: Whether the position must be in the journal before readers can see the frames.
+  package func commit(_ frames: [TargetFrame], _ states: ByteBuffer, needsJournal: Bool = false) {
     guard !hasFailed else { return }
     guard !frames.isEmpty else {
       stateWithoutRecords = states
@@ -98,7 +99,8 @@ package final class SourceWriter {
     queue.add(
       Queue.Commit(
         frames: frames.map { ($0.shard, $0, $0.builder.valuesBytes) }, number: lastCommit,
-        needsJournal: !allowsDirectCommits || frames[0].shard == journal.owner.journal.id))
+        needsJournal: needsJournal || !allowsDirectCommits
+          || frames[0].shard == journal.owner.journal.id))
     start()
   }
 

@@ -1,6 +1,7 @@
 """An Airbyte source that follows a file of messages, as a database source follows its log.
 
 The line `COMMIT` becomes a state with the position after it. `FAIL` fails the run while the file `PATH.fail` exists.
+`END` ends the run successfully. Discovery waits while the file `PATH.wait` exists.
 """
 
 import json
@@ -71,6 +72,8 @@ def follow(path, position):
             if line == "COMMIT\n":
                 state = {"shared_state": {"position": position}, "stream_states": []}
                 say(type="STATE", state={"type": "GLOBAL", "global": state})
+            elif line == "END\n":
+                return
             elif line != "FAIL\n":
                 sys.stdout.write(line)
             elif os.path.exists(path + ".fail"):
@@ -85,6 +88,8 @@ def main(command):
     if command == "check":
         return say(type="CONNECTION_STATUS", connectionStatus={"status": "SUCCEEDED"})
     if command == "discover":
+        while os.path.exists(config["path"] + ".wait"):
+            time.sleep(0.01)
         stream = {"json_schema": {"properties": {"_ab_cdc_deleted_at": {}}}, "supported_sync_modes": ["incremental"],
                   "source_defined_cursor": True, "source_defined_primary_key": [["id"]]}
         return say(type="CATALOG", catalog={"streams": [{**stream, "name": name} for name in config["tables"]]})

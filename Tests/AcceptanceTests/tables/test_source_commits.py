@@ -81,6 +81,56 @@ def test_a_view_whose_first_input_is_a_plain_stream_hides_an_unfinished_snapshot
     wait_for_ids(server, "ids", [1])
 
 
+@pytest.mark.parametrize("kind", ["source-log", "source-unmarked-log"])
+def test_an_unfinished_snapshot_stays_hidden_across_resets_and_crashes(server, tmp_path, kind):
+    log = Log(tmp_path, "t")
+    server.create("t", {"table": True})
+    create(server, "views", "ids", "SELECT id FROM t")
+    assert server.request("PUT", "/v1/connectors/in", {**log.settings, "type": kind}).status == 201
+    log.snapshot("t", [{"id": 0}])
+    wait_for_ids(server, "ids", [0])
+    switch = pathlib.Path(f"{log.path}.wait")
+
+    def act(verb):
+        assert server.request("POST", f"/v1/connectors/in:{verb}").status == 200
+
+    def count_runs():
+        return server.get("/v1/connectors/in/logs?from=-100").body.count(b"Reading from the beginning")
+
+    def crash_and_delay_the_next_run():
+        server.kill()
+        switch.touch()
+        wait_for(server.start(), "/v1/views/ids", lambda view: view["records_in"] == "3")
+        time.sleep(0.7)  # A view that holds back changes asks its source for a commit several times per second.
+        assert [record["value"] for record in server.read_all("ids")] == [{"id": 0}]
+
+    act("pause")
+    wait_for(server, "/v1/connectors/in", lambda source: source["state"] == "paused")
+    log.path.write_text("")
+    act("reset")
+    act("resume")
+    # These commits have one frame each, which does not have to pass through the connector's journal.
+    log.commit(mark("t", "STARTED"))
+    log.commit(change("t", {"id": 1}))
+    log.commit(change("t", {"id": 2}))
+    wait_for(server, "/v1/views/ids", lambda view: view["records_in"] == "3")
+    crash_and_delay_the_next_run()
+
+    # The run after the second reset begins, but commits nothing.
+    log.path.write_text("")
+    act("reset")
+    earlier_runs = count_runs()
+    switch.unlink()
+    until(count_runs, accept=lambda runs: runs > earlier_runs)
+    crash_and_delay_the_next_run()
+
+    log.snapshot("t", [{"id": 3}])
+    log.write("END")
+    switch.unlink()
+    wait_for_ids(server, "ids", [3])
+    assert {record["value"]["id"] for record in server.read_all("ids") if record["value"]} == {0, 3}
+
+
 def test_a_record_before_the_state_of_a_snapshots_start_fails_the_run(server, tmp_path):
     log = capture(server, tmp_path, "t", table=True)
     log.commit(mark("t", "STARTED"), change("t", {"id": 1}), mark("t", "COMPLETE"))

@@ -23,6 +23,8 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
   private var isLastLineUnterminated = false
   private var batches: SourceBatches
   private var states: SourceStates
+  /// The notes of this run's last commit with records. Between runs, views learn of a refresh from the journal alone.
+  private var journaledNotes = SourceNotes()
   private let isRepeating: Bool
   private let routes: [SourceRoute]
   private let tables: TableAccess
@@ -330,7 +332,8 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
     guard !quota.isExceeded else { return }
     do throws(StorageQuotaExceeded) {
       try quota.reserve(frames)
-      writer.commit(frames, states.array)
+      writer.commit(frames, states.array, needsJournal: notes != journaledNotes)
+      if !frames.isEmpty { journaledNotes = notes }
     } catch {
       hasLostMessage = true
       programFailure = ConnectorFailure(.transient, "Quota exceeded: \(error).")
