@@ -1,5 +1,6 @@
-"""Captured tables equal their database under transactions, migrations, gaps, trims and kills, without an operator.
+"""Captured tables equal their database under transactions, migrations, gaps, trims and kills.
 
+An operator is needed only when a trim overtakes a view, because a trim waits for the table but not for its readers.
 SEED repeats the statements of a run, but not their timing. MYSQL_BIN selects MySQL instead of MariaDB.
 """
 
@@ -129,6 +130,7 @@ class Capture:
     def __init__(self, server, bank, copy):
         self.server, self.bank, self.copy, self.rng = server, bank, copy, bank.rng
         self.views = {}
+        self.has_trimmed, self.reset_views = False, set()
         for shards, table in enumerate(TABLES, 1):
             server.create(table, {"table": True, "shards": shards})
         config = {**bank.database.config, "follow": True}
@@ -146,6 +148,7 @@ class Capture:
         create(self.server, "views", name, self.views[name])
 
     def trim(self):
+        self.has_trimmed = True
         for table in TABLES:
             self.wait(lambda name=table: self.server.request("POST", f"/v1/streams/{name}:trim", {"before": "tail"}),
                       f"a trim of {table}, which is rejected during a snapshot", lambda answer: answer.status == 200)
@@ -183,8 +186,16 @@ class Capture:
         expected = multiset(row.values() for row in self.bank.database.execute(sql))
         self.wait(read, f"{sql}: {expected}", lambda rows: rows is not None and multiset(rows) == expected)
 
+    def reset_if_overtaken(self, view):
+        status = self.server.get(f"/v1/views/{view}").json
+        if status["state"] == "failed":
+            assert self.has_trimmed and "trimmed before they were read" in status["last_error"]["message"], status
+            assert self.server.request("POST", f"/v1/views/{view}:reset").status == 200
+            self.reset_views.add(view)
+
     def expect_views(self):
         def read(view):
+            self.reset_if_overtaken(view)
             items = self.server.get(f"/v1/views/{view}/rows").json.get("items")
             return items and [item["value"].values() for item in items]
 
@@ -205,7 +216,8 @@ class Capture:
             totals = [number((record["value"] or {}).get("total")) for record in self.server.read_all(name)]
             # The first view can be older than the first snapshot.
             later = itertools.dropwhile(lambda total: total is None, totals) if name == "view0" else totals
-            assert set(later) == {TOTAL}, (name, totals)
+            # A reset deletes the view's row.
+            assert set(later) - ({None} if name in self.reset_views else set()) == {TOTAL}, (name, totals)
 
 
 @pytest.fixture(params=["postgres", "mysql"])
