@@ -207,6 +207,27 @@ def test_later_uploads_are_listed_and_survive_until_they_are_discarded(fresh, bu
     until(lambda: not kinds(problems(new)), interval=0.2)
 
 
+def test_later_uploads_can_be_recovered_after_a_successor_has_deleted_their_snapshots(fresh, bucket, archive):
+    old = cold_keys(fresh, bucket)
+    take_backup(old, archive)
+    upload(old, BOTH)
+    lose(old, bucket)
+    successor = fresh(*flags(bucket), "--tier-take-over")
+    former = restore(bucket, successor)["store"]
+    successor.start()
+    until(lambda: not bucket.names(f"snapshots/{former}"), interval=0.2)
+    successor.stop()
+    earlier = set(bucket.names("snapshots/"))
+    new = restored(archive, fresh(*flags(bucket), "--tier-take-over"))
+    assert f"--snapshot {former}" in wait_for_problem(new, "uploads_unrecovered")["next_step"]
+    # The successor has uploaded no records, but only its snapshot describes those of the former store.
+    until(lambda: len(earlier.intersection(bucket.names("snapshots/"))) <= 1, interval=0.2)
+    wait_for_snapshot(bucket)
+    later = fresh(*flags(bucket), "--rehearse")
+    restore(bucket, later, "--snapshot", f"{former}+deleted")
+    assert values(later.start(), "s") == BOTH * 2
+
+
 @pytest.mark.parametrize("removal", [("DELETE", "", None), ("POST", "/shards/0:trim", {"before": "4"})])
 def test_records_that_the_former_store_removed_can_be_recovered(fresh, bucket, removal):
     old = cold_keys(fresh, bucket)

@@ -10,7 +10,8 @@ package struct SnapshotChoice {
 
   /// Takes the latest snapshot, if its store has taken over or outlived all others. A copy that never took over may
   /// be a rehearsal or the new production, so only the operator can choose it.
-  /// - Parameter wanted: A store ID, or the name of a snapshot.
+  /// - Parameter wanted: A store ID, or the name of a snapshot. A store whose snapshots were deleted stands for the
+  ///   successor that has its records.
   package static func choose(_ wanted: String?, in bucket: BucketReader, key: SnapshotKey)
     async throws
     -> SnapshotChoice
@@ -35,6 +36,14 @@ package struct SnapshotChoice {
       } catch is BucketFailure {
         // A store with an unreadable snapshot is listed as such.
       }
+    }
+    // An unreadable snapshot ends the search, because it may be the successor's.
+    if let wanted,
+      let name = latest.first(where: {
+        identities[$0.store].map { !$0.isRehearsal && $0.adopted.contains(wanted) } ?? true
+      }), identities[name.store] != nil
+    {
+      return try await SnapshotChoice(name, of: names, in: bucket, key: key)
     }
     let owned = Set([newest.store] + (identities[newest.store]?.adopted ?? []))
     let isClear = latest.allSatisfy { name in

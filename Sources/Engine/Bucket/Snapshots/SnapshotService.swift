@@ -166,9 +166,15 @@ package final class SnapshotService: Sendable {
     // Waiting for the claim after a start would delay the next snapshot, which can delete these instead.
     guard case .success = owner.claim.permission(toDelete: true) else { return }
     let latest = Dictionary(earlier.map { ($0.store, $0.number) }) { $1 }
-    for old in earlier.dropLast(Self.snapshotsKept - 1) {
+    // The former stores lose their last snapshots together, newest first. The earliest successor of a store without
+    // snapshots is then one that has its records, which `SnapshotChoice` relies on.
+    var keepsFormer = earlier.suffix(Self.snapshotsKept - 1).contains { $0.store != storeID }
+    for old in earlier.dropLast(Self.snapshotsKept - 1).reversed() {
       if old.store != storeID, owner.identity.lacksFormerRetention { continue }
-      if old.number == latest[old.store], formerUploads.needsSnapshot(of: old.store) { continue }
+      if old.number == latest[old.store] {
+        keepsFormer = keepsFormer || formerUploads.needsSnapshot(of: old.store)
+        if keepsFormer { continue }
+      }
       try await objectCall { objects.delete(old.description, on: thread, reply: $0) }
     }
   }

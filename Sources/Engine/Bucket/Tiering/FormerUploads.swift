@@ -9,7 +9,7 @@ import Wire
 package final class FormerUploads: Sendable {
   private struct State {
     var notice: BucketNotice?
-    /// The former stores that are known to have no records that this store lacks.
+    /// The adopted stores, once it is known that no former store has records that this store lacks.
     var recovered: Set<String> = []
   }
 
@@ -43,7 +43,8 @@ package final class FormerUploads: Sendable {
 
   package var notice: BucketNotice? { state.withLock { $0.notice } }
 
-  /// Whether the operator may still have to restore the latest snapshot of a former store.
+  /// Whether the operator may still have to restore the latest snapshot of a former store. It can be the only one that
+  /// describes the uploads of an earlier store.
   func needsSnapshot(of store: String) -> Bool { state.withLock { !$0.recovered.contains(store) } }
 
   private func run() async {
@@ -215,7 +216,7 @@ package final class FormerUploads: Sendable {
 
   /// - Parameter unrecovered: The names of the streams, by store.
   private func publish(_ unrecovered: [String: Set<String>], of identity: TierIdentity) {
-    var next = State(recovered: Set(identity.adopted).subtracting(unrecovered.keys))
+    var next = State(recovered: unrecovered.isEmpty ? Set(identity.adopted) : [])
     if let store = unrecovered.keys.min() {
       let parts = unrecovered.sorted { $0.key < $1.key }.map { store, streams in
         "The former store \(store) uploaded records that this store lacks, in: "
