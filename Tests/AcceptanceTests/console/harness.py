@@ -77,7 +77,8 @@ class Console:
     def fill(self, fields):
         """Sets form controls by their labels."""
         for label, value in fields.items():
-            control = self.front.get_by_label(label, exact=True)
+            # While a dialog is loading, a hidden control of the page can have the same label.
+            control = self.front.get_by_label(label, exact=True).filter(visible=True)
             if isinstance(value, bool):
                 control.set_checked(value)
                 continue
