@@ -105,8 +105,9 @@ def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp
         assert not json.loads(command("verify", "--json", "--url", node.url).stdout)["findings"]
         assert "pool_missing" not in str(send(node, "GET", "/v1/problems"))
         assert command("backup", tmp_path / "backup.tar", "--url", node.url).returncode == 0
-        send(node, "DELETE", wide.path)
-        send(node, "DELETE", neighbours[0].path)
+        # Each stream that was appended to during the erasures may have outgrown its pool.
+        for stream in (wide, *neighbours[:3]):
+            send(node, "DELETE", stream.path)
         until(lambda: not copies(cluster), "the copies are deleted with their streams")
     with restored(tmp_path / "backup.tar") as cluster:
         [node] = cluster.nodes
