@@ -124,9 +124,9 @@ class Keeper(Careful):
         self.ask("PATCH", stream, {"labels": {"round": str(self.rounds)}})
         self.ask("PUT", subscription, {
             "stream": stream.rpartition("/")[2], "start": "earliest", "ack_deadline": "2s"})
-        # An answer that was lost had the message.
-        while not (messages := self.ask("POST", f"{subscription}:pull", {"wait": "5s"})["messages"]):
-            assert self.is_repeated, "the subscription begins with the record that was there"
+        while not (messages := (pulled := self.ask("POST", f"{subscription}:pull", {"wait": "5s"}))["messages"]):
+            # A lost response may have had the message. A node that is stopping ends a pull early, without a backlog.
+            assert self.is_repeated or pulled["backlog"] is None, f"the subscription missed its first record: {pulled}"
         assert [one["record"]["value"] for one in messages] == [{"n": self.rounds}], messages
         self.ask("DELETE", subscription)
         self.ask("DELETE", f"{stream}?force=true")
