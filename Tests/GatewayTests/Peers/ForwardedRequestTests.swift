@@ -79,12 +79,7 @@ struct ForwardedRequestTests {
       try await two.append("42\n")
       _ = try client.receive(through: "\"value\":42")
       client.reset()
-      var left = -1
-      for _ in 0..<500 where left != 0 {
-        left = try await two.consumers
-        _ = await one.until { true }
-      }
-      #expect(left == 0)
+      #expect(try await two.until { try await two.consumers == 0 })
     }
   }
 

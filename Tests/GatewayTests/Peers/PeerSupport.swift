@@ -150,9 +150,9 @@ final class TestNode: Sendable {
   }
 
   /// Waits up to a minute for `isTrue`.
-  func until(_ isTrue: @escaping @Sendable () -> Bool) async -> Bool {
+  func until(_ isTrue: @Sendable () async throws -> Bool) async rethrows -> Bool {
     for _ in 0..<6000 {
-      if isTrue() { return true }
+      if try await isTrue() { return true }
       await withCheckedContinuation { continuation in
         executor.schedule(after: .milliseconds(10)) { continuation.resume() }
       }
