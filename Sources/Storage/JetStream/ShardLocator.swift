@@ -192,8 +192,14 @@ final class ShardLocator {
   }
 
   /// A shard without an entry can have records if version 0.1.0 created its log, or if the registry was lost.
-  private func checkIsNew(_ pool: PoolID, reply: @escaping LogCallback<Bool>) {
-    let (reply, pools) = (executor.confine(reply), context.pools)
+  private func checkIsNew(_ pool: PoolID, reply done: @escaping LogCallback<Bool>) {
+    let checked: LogCallback<Bool> = onLocalSuccess(else: done) { [self] (isNew: Bool) in
+      guard isNew, context.relocations.isEnabled else { return done(.success(isNew)) }
+      // The registry may have been rebuilt since the first lookup. A relocated shard has no original log that would
+      // make the creation fail.
+      context.registry.location(of: shard) { done($0.map { $0 == nil }) }
+    }
+    let (reply, pools) = (executor.confine(checked), context.pools)
     let all = JoinAll<Result<Bool, ReplicatedLogError>>(2) { results in
       guard results[0] != .success(true) else { return reply(results[1].map { !$0 }) }
       let error = results[0].failure ?? .undecided("the log made is being rebuilt from the pools")

@@ -224,12 +224,18 @@ def test_a_relocated_shard_does_not_start_empty_if_both_registries_are_lost() ->
     with new_cluster(*AT_ONCE, *SMALL_POOLS) as cluster:
         [node] = cluster.start().nodes
         streams = relocated_streams(cluster)
-        node.kill()
         before = copies(cluster)
-        for lost in ("moved", "made"):
-            nats(cluster, f"DELETE.{PREFIX}{lost}")
-        restart(cluster, node)
-        for stream in streams:
-            response = stream.server.read(stream.name, 0)
-            assert response.status >= 500, (stream.name, response)
+        # The second round shows that the rejected reads have not created logs that a rebuild would accept.
+        for lost in (["moved", "made"], ["made"]):
+            node.kill()
+            for log in lost:
+                assert nats(cluster, f"DELETE.{PREFIX}{log}")["success"]
+            restart(cluster, node)
+            for stream in streams:
+                response = stream.server.read(stream.name, 0)
+                assert response.status >= 500, (stream.name, response)
+            subject = f"millrace.demo.made.{streams[0].call('GET', '')['incarnation']}"
+            entry = until(lambda subject=subject: nats(
+                cluster, f"MSG.GET.{PREFIX}made", last_by_subj=subject).get("message"), "the registry is rebuilt")
+            assert not entry.get("data"), "the entry names a pool that has only a copy of the shard"
         assert sorted(copies(cluster)) == sorted(before)

@@ -148,7 +148,10 @@ final class PoolSurveyor {
       context.logs.usage(
         of: pool.log, listing: pool.allSubjects, on: executor,
         reply: executor.confine(else: done) { usage in
-          for shard in usage.numbers { found[shard, default: []].append(pool) }
+          // A copy's pool is not recorded, because a waiting takeover may create an empty original log there.
+          for log in usage.logs {
+            found[log.shard.rawValue, default: []] += log.number == 0 ? [pool] : []
+          }
           if tracksDeletions, usage.lastSequence == 0 { clean.insert(pool) }
           done(.success(()))
         })
