@@ -40,6 +40,19 @@ class TLSClient(Client):
             connection.close()
             return Answer(0, [], repr(error).encode())
 
+    def read_retained(self, stream_path: str) -> list[Any]:
+        """Reads a whole stream. If retention trims it between two pages, the read continues at the error's cursor."""
+        page = self.get(f"{stream_path}/records")
+        records = page["records"]
+        while not page.get("up_to_date"):
+            cursor = page["cursor"]
+            page = self.call("GET", f"{stream_path}/records?cursor={cursor}", expect=(200, 410)).json
+            if "records" in page:
+                records += page["records"]
+            else:
+                assert page["code"] == "trimmed" and page["cursor"] != cursor, page
+        return records
+
 
 class Deployment:
     """`nodes` are the Millrace processes, and `port` belongs to the one that receives the requests."""

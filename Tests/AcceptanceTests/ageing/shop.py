@@ -68,8 +68,7 @@ class Shop(Workload):
         self.orders.check()
         self.webhook.end_month()
         self.resume()
-        rows = self.admin.call("POST", "/v1/sql", {"sql": TOTALS}).json["rows"]
-        assert sorted(rows) == sorted(list(row.values()) for row in totals(self.orders.read()).values())
+        until(self._check_sql, "a statement during which retention trims nothing")
         for secret in self.replaced_secrets:
             TLSClient(self.deployment, secret).call("GET", "/v1/whoami", expect=(401,))
 
@@ -77,6 +76,15 @@ class Shop(Workload):
         """Reconnects the page and the worker, which makes a restarted server load their state."""
         assert self._rows_of_page() == totals(self.orders.values.values())
         assert self._pull("0s") == []
+
+    def _check_sql(self) -> bool:
+        """Compares a statement's result with the retained orders. Returns False if they changed in the meantime."""
+        expected = totals(self.orders.read())
+        rows = self.admin.call("POST", "/v1/sql", {"sql": TOTALS}).json["rows"]
+        if totals(self.orders.read()) != expected:
+            return False
+        assert sorted(rows) == sorted(list(row.values()) for row in expected.values())
+        return True
 
     def _order(self, item: str, is_poison: bool = False) -> dict[str, Any]:
         """Most customers order only once, so anything that is kept for each key grows."""

@@ -61,7 +61,7 @@ class LargeOrders:
         until(lambda: self.expected.keys() - self.accepted.copy().keys(), "the webhook to deliver every large order",
               accept=lambda missing: not missing)
         self.check()
-        dead_letters, _ = self.admin.read("/v1/streams/orders.dead")
+        dead_letters = self.admin.read_retained("/v1/streams/orders.dead")
         ids = [record["value"]["id"] for record in dead_letters]
         assert set(ids) <= self.poison
         assert self.admin.get(self.PATH)["status"]["counts"]["dead_letters"] == str(len(self.poison))

@@ -50,7 +50,7 @@ class RetainedStream:
 
     def read(self) -> list[dict[str, Any]]:
         """Returns all values, and fails if one is wrong, repeated or out of order, or was deleted too early."""
-        records, _ = self.admin.read(self.path)
+        records = self.admin.read_retained(self.path)
         values = [record["value"] for record in records]
         assert values == [self.values.get(value["id"]) for value in values], f"{self.name} has a wrong value"
         for shard in {record["shard"] for record in records}:
