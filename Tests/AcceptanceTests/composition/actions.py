@@ -136,10 +136,13 @@ def back_up(operator):
 def restore(operator, store_class):
     """The store is lost under load, and any earlier backup replaces it."""
     operator.note_cursors()
-    operator.store.power_off()
+    lost = operator.store
+    lost.power_off()
     with operator.graph.traffic_lock:
         store, backup = operator.restore_any_backup(store_class)
         operator.rewind(store, backup)
+        # A renewal that is still in flight would make the takeover refuse.
+        lost.proxy.wait_for_forwarded()
         store.start(TAKE_OVER)
     backup.churn.check_restored(store.admin)
     backup.churn.remove(store.admin)

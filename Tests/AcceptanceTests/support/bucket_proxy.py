@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from support.bucket_service import BUCKET, VERSIONED_BUCKET, Reply, Service
+from support.polling import until
 
 
 @dataclass
@@ -46,9 +47,16 @@ class FaultProxy(http.server.ThreadingHTTPServer):
             self.socket = tls.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
         self.service, self.prefix = service, prefix
         self.requests: list[Call] = []
+        self.forwarding: set[int] = set()
+        """The `id` of each call that the service is handling."""
         self.intercept: Intercept = lambda call, forward: forward()
         self._healed = threading.Event()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def wait_for_forwarded(self) -> None:
+        """Waits until the service has answered the requests that it is handling now."""
+        calls = self.forwarding.copy()
+        until(lambda: calls.isdisjoint(self.forwarding.copy()), "the bucket to answer the forwarded requests")
 
     def heal(self) -> None:
         """Ends the fault, and forwards the requests that it has delayed."""
@@ -129,7 +137,11 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self.close_connection = reply.headers.get("connection") == "close"
 
     def forward(self, call: Call) -> Reply:
-        reply = self.server.service.send(call.method, call.target, call.headers, call.body)
+        self.server.forwarding.add(id(call))
+        try:
+            reply = self.server.service.send(call.method, call.target, call.headers, call.body)
+        finally:
+            self.server.forwarding.discard(id(call))
         for header in ("connection", "content-length", "transfer-encoding"):
             reply.headers.pop(header, None)
         return reply

@@ -23,6 +23,8 @@ def restore(bucket: Bucket, target: Server, *flags: str) -> Any:
     """Fills the data directory of `target`, and returns the report."""
     done = run_restore(bucket, "--data", data(target), "--json", *flags)
     assert done.returncode == 0, done
+    # SeaweedFS can delay a write for seconds. A killed store's last renewal would then make a takeover refuse.
+    bucket.proxy.wait_for_forwarded()
     return json.loads(done.stdout)
 
 
