@@ -283,9 +283,10 @@ def place(message):
 class Looker(Client):
     """Asks one node again and again where the shards end, in each way there is, and what became of the catalog."""
 
-    def __init__(self, *place, shards, keepers):
+    def __init__(self, *place, shards, kept):
         super().__init__(*place)
-        self.shard_count, self.keepers = shards, keepers
+        self.shard_count, self.kept = shards, kept
+        """Names of what keepers keep."""
         self.cursor, self.due = "from=earliest", collections.Counter()
         self.subscribed = 0
 
@@ -368,7 +369,7 @@ class Looker(Client):
     def catalog(self):
         """One of the things that are changed, by itself or in a list."""
         kind, rest = self.random.choice((("streams", ""), ("streams", "/records"), ("subscriptions", "")))
-        name = self.random.choice(self.random.choice(self.keepers).names[-2:])
+        name = self.random.choice(self.kept)
         what = path = f"/v1/{kind}/{name}{rest}"
         if not rest and self.random.random() < 0.5:
             path = f"/v1/{kind}?prefix={name}"
@@ -399,12 +400,7 @@ class Keeper(Client):
 
     def __init__(self, *place):
         super().__init__(*place)
-        self.names, self.number = [], 0
-        self.take_new_name()
-
-    def take_new_name(self):
-        """No name is a prefix of another one, because lookers also list by prefix."""
-        self.names.append(f"{self.stream}.{self.name}-{len(self.names):04}")
+        self.kept, self.number = f"{self.stream}.{self.name}", 0
 
     def connect(self):
         super().connect()
@@ -418,28 +414,19 @@ class Keeper(Client):
             raise Refused(f"{self.node.name} stands still") from error
 
     def turn(self):
-        for step in self.steps(self.names[-1]):
-            if not self.change(*step):
-                # A paused owner can apply the unanswered attempt when it resumes, and would undo later changes.
-                return self.take_new_name()
-
-    def steps(self, name):
-        stream, subscription = f"/v1/streams/{name}", f"/v1/subscriptions/{name}"
+        stream, subscription = f"/v1/streams/{self.kept}", f"/v1/subscriptions/{self.kept}"
         records = f"{stream}/records"
-        yield "PUT", stream, lambda n: {"labels": {"n": str(n)}}, {stream: True, records: 0}
-        yield "POST", records, lambda n: {"n": n}, {records: True}
-        yield "PUT", subscription, lambda n: {"stream": name, "max_in_flight": n}, {subscription: True}
+        self.change("PUT", stream, lambda n: {"labels": {"n": str(n)}}, {stream: True, records: 0})
+        self.change("POST", records, lambda n: {"n": n}, {records: True})
+        self.change("PUT", subscription, lambda n: {"stream": self.kept, "max_in_flight": n}, {subscription: True})
         for _ in range(self.random.randrange(4)):
-            yield "PATCH", stream, lambda n: {"labels": {"n": str(n)}}, {stream: True}
-            yield "PATCH", subscription, lambda n: {"max_in_flight": n}, {subscription: True}
-        yield "DELETE", subscription, None, {subscription: None}
-        yield "DELETE", stream, None, {stream: None, records: None}
+            self.change("PATCH", stream, lambda n: {"labels": {"n": str(n)}}, {stream: True})
+            self.change("PATCH", subscription, lambda n: {"max_in_flight": n}, {subscription: True})
+        self.change("DELETE", subscription, None, {subscription: None})
+        self.change("DELETE", stream, None, {stream: None, records: None})
 
     def change(self, method, path, body, states):
-        """Repeats it until it is answered; `states` has what it makes of what, True for its own number.
-
-        Returns False if the outcome of an earlier attempt is unknown.
-        """
+        """Repeats it until it is answered; `states` has what it makes of what, True for its own number."""
         self.number += 1
         headers, is_unsure = {**JSON, "Idempotency-Key": f"{self.name} {self.number}"}, False
         body, began = json.dumps(body(self.number)) if body else None, time.monotonic()
@@ -464,7 +451,6 @@ class Keeper(Client):
         self.history.add(*(
             Change(what, self.number if made is True else made, began, ended) for what, made in states.items()))
         self.over.wait(self.random.uniform(0, 0.2))
-        return not is_unsure
 
 
 def read_log(node, stream):

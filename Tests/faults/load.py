@@ -54,8 +54,9 @@ class Load:
         self.tailers = [Tailer(f"t{n}", *place) for n in range(3 if LONG else 2)]
         self.workers = [Worker(f"c{n}", *place) for n in range(3 if LONG else 2)]
         self.keepers = [Keeper(f"k{n}", *place) for n in range(2 if LONG else 1)]
+        kept = [keeper.kept for keeper in self.keepers]
         self.lookers = [
-            Looker(f"l{n}", stream, [node], self.history, seed, shards=shards, keepers=self.keepers)
+            Looker(f"l{n}", stream, [node], self.history, seed, shards=shards, kept=kept)
             for n, node in enumerate(self.nodes * (3 if LONG else 1))]
         self.clients = [*self.writers, *self.tailers, *self.workers, *self.keepers, *self.lookers]
         if not LONG:

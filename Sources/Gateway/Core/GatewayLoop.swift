@@ -138,6 +138,7 @@ public final class GatewayLoop {
 
   /// Runs the route's handler, or forwards the request to the node that owns the resource.
   private func serve(_ request: Request, by route: Route) throws(Problem) {
+    try request.checkNotAbandoned()
     do throws(Problem) {
       if route.resource.hasOwner, let peerServer, try peerServer.forwardIfRemote(request, route) {
         return
@@ -170,6 +171,8 @@ public final class GatewayLoop {
   /// Whether the cached catalog is insufficient.
   private func needsCurrentCatalog(_ request: Request, _ route: Route) -> Bool {
     if route.traits.contains(.refreshesCatalog) { return true }
+    // The refresh also lets the connection read an HTTP/2 reset that follows the request.
+    if route.resource != .server, request.mayHaveWaitedThroughStall { return true }
     guard route.resource == .stream, let name = try? request.name() else { return false }
     return engine.mayBeOutdated(stream: name)
   }

@@ -19,20 +19,24 @@ extension Directory {
   private static var attemptsMax: Int { 10 }
 
   /// Runs `decide` with exclusive access to `name`, applies its decision, and updates the feature markers.
+  /// - Parameter mayRetry: Returns whether `decide` may run again after a conflict. If not, the change fails.
   func modify(
-    _ name: String, on executor: any Executor, decide: @escaping Decider,
-    reply: @escaping Reply<Outcome>
+    _ name: String, on executor: any Executor, mayRetry: @escaping @Sendable () -> Bool = { true },
+    decide: @escaping Decider, reply: @escaping Reply<Outcome>
   ) {
     let finish: Reply<Outcome> = { [gate] outcome in
       gate.updateMarkers(on: executor) { reply(outcome) }
     }
     withExclusiveAccess(of: name, on: executor, reply: finish) { [self] finish in
-      attempt(name, remaining: Self.attemptsMax, on: executor, decide: decide, finish: finish)
+      attempt(
+        name, remaining: Self.attemptsMax, on: executor, mayRetry: mayRetry, decide: decide,
+        finish: finish)
     }
   }
 
   private func attempt(
-    _ name: String, remaining: Int, on executor: any Executor, decide: @escaping Decider,
+    _ name: String, remaining: Int, on executor: any Executor,
+    mayRetry: @escaping @Sendable () -> Bool, decide: @escaping Decider,
     finish: @escaping Reply<Outcome>
   ) {
     assert(remaining > 0, "the last attempt reports a conflict instead of retrying")
@@ -40,7 +44,12 @@ extension Directory {
     // A retry starts only after the gate has seen this attempt end.
     let finishOrRetry: Reply<Outcome?> = onSuccess(else: finish) { [self] outcome in
       if let outcome { return finish(.success(outcome)) }
-      attempt(name, remaining: remaining - 1, on: executor, decide: decide, finish: finish)
+      guard remaining > 1, mayRetry() else {
+        return finish(.failure(CatalogError(MetaError.conflict(nil))))
+      }
+      attempt(
+        name, remaining: remaining - 1, on: executor, mayRetry: mayRetry, decide: decide,
+        finish: finish)
     }
     let apply: Reply<Decision> = onSuccess(else: finish) { [self] decision in
       let document: Document?
@@ -51,16 +60,16 @@ extension Directory {
       }
       let added = document?.features.subtracting(before?.document.features ?? []) ?? []
       gate.enable(added, on: executor, reply: finishOrRetry) { [self] reply in
-        write(name, from: before, to: document, mayRetry: remaining > 1, on: executor, reply: reply)
+        write(name, from: before, to: document, on: executor, reply: reply)
       }
     }
     do throws(CatalogError) { try decide(before, apply) } catch { finish(.failure(error)) }
   }
 
-  /// Stores `document`, or deletes the entry if it is nil. Replies with nil if the attempt must be repeated.
+  /// Stores `document`, or deletes the entry if it is nil. Replies with nil after a conflict.
   private func write(
-    _ name: String, from before: Entry?, to document: Document?, mayRetry: Bool,
-    on executor: any Executor, reply: @escaping Reply<Outcome?>
+    _ name: String, from before: Entry?, to document: Document?, on executor: any Executor,
+    reply: @escaping Reply<Outcome?>
   ) {
     let complete: @Sendable (Result<Entry?, MetaError>) -> Void = { [self] result in
       switch result {
@@ -68,7 +77,7 @@ extension Directory {
         replace(before, with: now)
         reply(.success((now, true)))
       case .failure(let error):
-        recover(name, from: error, mayRetry: mayRetry, on: executor, reply: reply) { now in
+        recover(name, from: error, on: executor, reply: reply) { now in
           guard let document else { return now?.incarnation != before?.incarnation }
           return before == nil
             ? now?.incarnation == document.incarnation : now?.document == document
@@ -93,16 +102,14 @@ extension Directory {
   /// Handles a failed write. After a conflict or an unknown outcome, it reloads the entry, which updates the cached
   /// revision and shows whether the write was applied.
   private func recover(
-    _ name: String, from error: MetaError, mayRetry: Bool, on executor: any Executor,
+    _ name: String, from error: MetaError, on executor: any Executor,
     reply: @escaping Reply<Outcome?>, isApplied: @escaping @Sendable (Entry?) -> Bool
   ) {
     guard error.invalidatesCache else { return reply(.failure(CatalogError(error))) }
     invalidate(name)
     reload(name, on: executor) { [self] reloaded in
       guard case .success = reloaded else { return reply(.failure(CatalogError(error))) }
-      guard case .undecided(let reason) = error else {
-        return reply(mayRetry ? .success(nil) : .failure(CatalogError(error)))
-      }
+      guard case .undecided(let reason) = error else { return reply(.success(nil)) }
       let now = entry(named: name)
       reply(isApplied(now) ? .success((now, true)) : .failure(.failed(reason, applied: .no)))
     }

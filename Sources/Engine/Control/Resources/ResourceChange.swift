@@ -32,6 +32,9 @@ final class ResourceChange: Sendable {
   let name: String
   let engine: Engine
   let executor: any Executor
+  /// A change is not retried after a stall of this node. The conflicting change may then be a later one of a client
+  /// that has given up on this one.
+  private let mayRetry: @Sendable () -> Bool
   /// The names of the claimed streams, or nil after `finish`.
   private let claims = Mutex<[String]?>([])
 
@@ -39,6 +42,9 @@ final class ResourceChange: Sendable {
 
   init(_ kind: ResourceKind, _ name: String, _ engine: Engine, on executor: any Executor) {
     (self.kind, self.name, self.engine, self.executor) = (kind, name, engine, executor)
+    // The margin covers a stall that began just after the caller had decided on the change.
+    let start = engine.services.time.monotonic - .seconds(1)
+    mayRetry = { !engine.hasStalled(since: start) }
   }
 
   // MARK: Operations
@@ -54,7 +60,7 @@ final class ResourceChange: Sendable {
     draft: @escaping @Sendable (@escaping Reply<Entry.Document>) throws(CatalogError) -> Void,
     completed: @escaping Reply<Ensured<Entry>> = { _ in }
   ) {
-    directory.modify(name, on: executor) { entry, decide throws(CatalogError) in
+    directory.modify(name, on: executor, mayRetry: mayRetry) { entry, decide throws(CatalogError) in
       guard let entry else { return try draft { decide($0.map { .put($0) }) } }
       if createOnly { throw .alreadyExists }
       let fields = try differences(entry)
@@ -74,7 +80,7 @@ final class ResourceChange: Sendable {
     reply: @escaping Reply<Entry>,
     edit: @escaping @Sendable (Entry, @escaping Reply<Entry.Document>) throws(CatalogError) -> Void
   ) {
-    directory.modify(name, on: executor) { entry, decide throws(CatalogError) in
+    directory.modify(name, on: executor, mayRetry: mayRetry) { entry, decide throws(CatalogError) in
       let entry = try Self.check(entry, incarnation: incarnation, ifRevision: ifRevision)
       try edit(entry) { decide($0.map { $0 == entry.document ? .keep : .put($0) }) }
     } reply: { [self] outcome in
@@ -105,7 +111,8 @@ final class ResourceChange: Sendable {
     allow: @escaping @Sendable (Entry) throws(CatalogError) -> Void = { _ in },
     deleted: @escaping @Sendable () -> Void = {}
   ) {
-    directory.modify(name, on: executor) { [self] entry, decide throws(CatalogError) in
+    directory.modify(name, on: executor, mayRetry: mayRetry) {
+      [self] entry, decide throws(CatalogError) in
       let entry = try Self.check(entry, incarnation: incarnation, ifRevision: ifRevision)
       try allow(entry)
       engine.keepErasures(of: entry, on: executor) { result in decide(result.map { .delete }) }

@@ -55,6 +55,7 @@ package final class Cluster: Sendable {
   package let stats = BalancingStats()
   package let shards = ShardIndex()
   package let freshness = CatalogFreshness()
+  package let stalls = StallDetector()
   package let presence: NodePresence?
   private let state = Mutex(State())
 

@@ -33,8 +33,6 @@ package struct PlacementMonitor: Sendable {
 
   private var services: OwnerServices { engine.services }
 
-  private static let stallStep = Duration.milliseconds(250)
-
   /// Shorter than the time after which other nodes declare this one dead.
   private static let stallMax = Duration.seconds(2)
 
@@ -54,7 +52,7 @@ package struct PlacementMonitor: Sendable {
       presence.start(meta: engine.meta, time: services.time)
       scheduleHeartbeat(presence)
     }
-    watchStalls(since: nil)
+    watchStalls()
   }
 
   /// Runs `body` on the first lane after `delay`, unless the Engine has stopped.
@@ -75,12 +73,12 @@ package struct PlacementMonitor: Sendable {
 
   /// Detects a stall of this process, during which other nodes may have taken over its shards and returned them. No
   /// view reports that, so every shard is released and later reopened.
-  private func watchStalls(since last: Duration?) {
-    schedule(after: Self.stallStep) { monitor in
-      let now = monitor.services.time.monotonic
-      if let last, now - last > Self.stallMax { monitor.releaseShards(evenIfHere: true) }
+  private func watchStalls() {
+    schedule(after: StallDetector.step) { monitor in
+      let gap = monitor.cluster.stalls.tick(at: monitor.services.time.monotonic)
+      if gap > Self.stallMax { monitor.releaseShards(evenIfHere: true) }
       if monitor.cluster.refusal == nil { monitor.cluster.freshness.tick(in: monitor.engine) }
-      monitor.watchStalls(since: now)
+      monitor.watchStalls()
     }
   }
 

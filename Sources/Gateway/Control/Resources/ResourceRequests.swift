@@ -32,7 +32,8 @@ extension Request {
   nonisolated(nonsending) func change<Value: Sendable>(
     _ kind: ResourceKind, _ operation: (@escaping CatalogReply<Value>) -> Void
   ) async throws(Problem) -> Value {
-    try await wait(operation).mapError(kind.problem).get()
+    try checkNotAbandoned()
+    return try await wait(operation).mapError(kind.problem).get()
   }
 
   /// Returns the revision that `If-Match` requires, or nil if any revision is acceptable.
@@ -55,6 +56,7 @@ extension Request {
     _ operation: (Revision?, @escaping CatalogReply<Void>) -> Void
   ) async throws(Problem) {
     let revision = try expectedRevision(of: version, kind)
+    try checkNotAbandoned()
     let result: Result<Void, CatalogError> = await wait { operation(revision, $0) }
     guard case .failure(let error) = result else { return respond(204, Headers(), nil) }
     guard case .inUse = error, let stream else { throw kind.problem(error) }

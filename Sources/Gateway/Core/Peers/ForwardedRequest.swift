@@ -54,6 +54,10 @@ final class ForwardedRequest: SlotListMember {
   /// Looks up the owner and sends it the request.
   private func forward() {
     if isOver { return }
+    do throws(Problem) { try request.checkNotAbandoned() } catch {
+      close()
+      return request.fail(error)
+    }
     guard let journal = request.journal(of: route) else { return serveLocally() }
     switch services.home(journal) {
     case .here: serveLocally()
