@@ -270,3 +270,14 @@ def test_the_tests_in_swift_are_read_from_their_own_report(folder):
     assert not any(test.timed_out for test in stage.tests)
     stage.results.write_text(json.dumps({"kind": "event", "payload": {"kind": "runEnded"}}) + "\n")
     assert list(stage.read()) == [] and stage.is_complete
+
+
+def test_a_swift_test_that_hangs_is_killed_and_named(folder, monkeypatch):
+    payload = {"kind": "testStarted", "testID": "WireTests.Suite/hangs()/File.swift:1:2", "instant": {"absolute": 1}}
+    stage = Stage("swift", SWIFT_TEST)
+    stage.results.write_text(json.dumps({"kind": "event", "payload": payload}) + "\n")
+    monkeypatch.setattr("suite.stage.SWIFT_SILENCE_SECONDS_MAX", 0.1)
+    stage.finish(subprocess.Popen(["sleep", "600"], start_new_session=True))
+    assert stage.code == -signal.SIGKILL and not stage.only_timed_out
+    assert [test.name for test in stage.failures] == ["WireTests.Suite/hangs()"]
+    assert "No test made progress" in stage.failures[0].output

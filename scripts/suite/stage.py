@@ -8,6 +8,7 @@ import os
 import pathlib
 import random
 import re
+import signal
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
@@ -21,6 +22,8 @@ CORES = len(os.sched_getaffinity(0))
 PYTEST = [".venv/bin/python", "-m", "pytest", "-q", "-c", "pytest.ini", "-p", "xdist", "-p", "pool"]
 SWIFT_TEST = [".build/dev/release/millracePackageTests.xctest", "--testing-library", "swift-testing"]
 """The test binary runs without SwiftPM, which would lock the build directory."""
+SWIFT_SILENCE_SECONDS_MAX = 600.0
+"""Swift Testing cannot end a test that ignores cancellation, so the runner kills a process that reports no progress."""
 ENVIRONMENT = {
     "PYTHONPATH": "Tests",
     # Workers share the bytecode cache, even if the user has disabled it.
@@ -73,6 +76,8 @@ class Stage:
     tests: list[Result] = field(default_factory=list)
     is_complete: bool = False
     """Whether the stage reported a result for every test, instead of ending early."""
+    has_hung: bool = False
+    """Whether the runner killed the process because no test made progress."""
 
     @property
     def log(self) -> pathlib.Path:
@@ -120,6 +125,8 @@ class Stage:
     def finish(self, process: subprocess.Popen[bytes]) -> None:
         """Waits for the process that `start` returned, and reads its results."""
         started = time.monotonic()
+        if self.is_swift:
+            self._kill_if_hung(process)
         _, status, used = os.wait4(process.pid, 0)
         self.code = process.returncode = os.waitstatus_to_exitcode(status)
         self.seconds, self.cpu_seconds = time.monotonic() - started, used.ru_utime + used.ru_stime
@@ -130,6 +137,18 @@ class Stage:
             self.code = self.code or 1
         if self.is_live:
             self.log.write_text("".join(f"== {test.name}\n{test.output}\n" for test in self.failures), encoding="utf-8")
+
+    def _kill_if_hung(self, process: subprocess.Popen[bytes]) -> None:
+        """Returns when the process has exited or was killed, and does not reap it."""
+        size, grown = 0, time.monotonic()
+        while os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
+            if self.results.exists() and (current := self.results.stat().st_size) != size:
+                size, grown = current, time.monotonic()
+            elif time.monotonic() - grown > SWIFT_SILENCE_SECONDS_MAX:
+                self.has_hung = True
+                os.killpg(process.pid, signal.SIGKILL)
+                return
+            time.sleep(0.2)
 
     def progress(self) -> str:
         """Returns the name, with the last build step or the number of finished tests."""
@@ -180,8 +199,10 @@ class Stage:
             elif kind == "issueRecorded" and not event["issue"].get("isKnown"):
                 text = "\n".join(message["text"] for message in event["messages"])
                 test.outcome, test.output = "failed", f"{test.output}{text}\n"
+        reason = (f"No test made progress for {SWIFT_SILENCE_SECONDS_MAX:g} s, and this one had not finished."
+                  if self.has_hung else "The test process exited in the middle of this test.")
         for name, _ in started:
-            found[name].outcome, found[name].output = "failed", "The test process exited in the middle of this test.\n"
+            found[name].outcome, found[name].output = "failed", f"{reason}\n{found[name].output}"
         yield from found.values()
 
     def again(self) -> Stage:
