@@ -209,10 +209,13 @@ enum SharedExecutor {
       // NATS may place the consumer on a replica that lags, and that still has messages 1 to 3.
       var numbers = try await watchAfterFiveMessages(logs).drop { $0 < 4 }.makeAsyncIterator()
       #expect(await numbers.next() == 4)
-      await withTaskGroup { group in
+      try await withThrowingTaskGroup { group in
         for index in 6...2500 {
-          group.addTask { _ = await logs.append("", to: "log.\(index)", of: log, id: "\(index)") }
+          group.addTask {
+            _ = try await logs.append("", to: "log.\(index)", of: log, id: "\(index)").get()
+          }
         }
+        try await group.waitForAll()
       }
       for expected in 5...2500 as ClosedRange<UInt64> {
         let number = await numbers.next()

@@ -75,7 +75,8 @@ import Wire
       await cluster.start(index)
     }
     var messages: [LoggedMessage] = []
-    while messages.count < 180 {
+    let start = ContinuousClock.now
+    while messages.count < 180, .now - start < .seconds(120) {
       messages += (try? await logs.read(log, from: UInt64(messages.count) + 1).get()) ?? []
     }
     #expect(messages.map { String(buffer: $0.payload) } == (1...180).map { "\($0)" })
