@@ -6021,7 +6021,7 @@ components:
           properties:
             records: { type: string, pattern: "^[0-9]+$" }
             bytes: { type: string, pattern: "^[0-9]+$" }
-        elapsed: { $ref: "#/components/schemas/Duration" }
+        elapsed: { $ref: "#/components/schemas/DurationOrZero" }
         warnings:
           description: Likely mistakes, such as a field that occurs in no record.
           type: array
