@@ -122,6 +122,31 @@ def test_a_following_run_rereads_only_the_tables_with_a_renamed_enum_value(sourc
     assert found == {"nested": ["blue"], "plain": "blue"}
 
 
+def test_a_following_run_logs_every_repair_that_has_the_same_cause(source, replica):
+    source.execute(f"{ITEM}; INSERT INTO item VALUES (1, 0)")
+    replica.sync()
+    replica.config.update(follow=True, follow_minutes_max=1, on_gap="reread")
+    replica.catalog["streams"][0]["millrace"] = {"snapshots": True}
+    with host.start("source-postgres", "read", **replica.files()) as process:
+        messages = map(json.loads, process.stdout)
+        next(message for message in messages if message["type"] == "STATE")
+        for number in (1, 2):
+            source.execute(f"ALTER PUBLICATION millrace DROP TABLE item; UPDATE item SET n = {number};"
+                           "ALTER PUBLICATION millrace ADD TABLE item")
+            logs, is_copied = [], False
+            for message in messages:
+                if message["type"] == "LOG":
+                    logs.append(message["log"]["message"])
+                elif message["type"] == "RECORD":
+                    is_copied |= message["record"]["data"]["n"] == number
+                elif is_copied and message["type"] == "STATE":
+                    if "mark" not in message["state"]["global"]["stream_states"][0]["stream_state"]:
+                        break
+            assert is_copied
+            assert sum("A new snapshot repairs the stream" in line for line in logs) == 1
+        process.kill()
+
+
 def test_later_ddl_that_blocks_writes_is_reported_even_after_a_fallback_to_full_refresh(source, replica):
     source.execute(ITEM)
     replica.sync()

@@ -131,7 +131,8 @@ class Checkpoints(RowSender):
         self._fails_on_gap = self.fails_by_default if self._rereads else config["on_gap"] == "fail"
         self._has_new_gap_kind = False
         self._next_reread_at = 0.0
-        self._repairing: set[Name] = set()
+        self._repairing: dict[Name, set[str]] = {}
+        """The streams with an unfinished repair, and the causes that were logged for it."""
         self.marks = marks
         self.outdated: set[Name] = set()
         """The streams that wait for a new snapshot. Their changes are still sent."""
@@ -145,7 +146,7 @@ class Checkpoints(RowSender):
         if state["snapshot"] == "outdated":
             self.outdate(table)
         if state.get("mark") == "repair":
-            self._repairing.add(name)
+            self._repairing.setdefault(name, set())
             if name not in self.marks.open:
                 self.gap(table, "changes_missing", f"Deletes of {table.title} may be missing, because the host stopped"
                                                    " accepting snapshots of its stream during a repair")
@@ -177,7 +178,7 @@ class Checkpoints(RowSender):
         """Sends a state that ends the snapshots of these streams, which must equal their tables at `lsn`."""
         for name in sorted(set(names) - self.outdated):
             self.marks.complete(name)
-            self._repairing.discard(name)
+            self._repairing.pop(name, None)
         if self.marks.has_unsent:
             self.send()
 
@@ -200,8 +201,10 @@ class Checkpoints(RowSender):
         """The first sentence of `message` is the cause, and the others describe the effect without a repair."""
         name = table.schema, table.name
         if kind not in UNREPAIRABLE_GAPS and self.repairs(table):
-            self._output.warn_once(f"{message.partition('. ')[0]}. A new snapshot repairs the stream")
-            self._repairing.add(name)
+            cause, logged = message.partition(". ")[0], self._repairing.setdefault(name, set())
+            if cause not in logged:
+                logged.add(cause)
+                self._output.log("WARN", f"{cause}. A new snapshot repairs the stream")
             return self.outdate(table)
         self._output.warn_once(message)
         gaps = self._gaps.setdefault(name, {})
