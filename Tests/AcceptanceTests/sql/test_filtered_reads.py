@@ -157,6 +157,16 @@ def follow(model, query):
     return found
 
 
+RAW_HELD_BYTES = 1 << 20
+"""A value-only response sends its headers after this many bytes, and is aborted if a later record fails."""
+
+
+def bytes_before_last_error(entries):
+    values = [value for _, _, value in entries]
+    last = max((index for index, value in enumerate(values) if value is None), default=0)
+    return sum(len(json.dumps(value)) + 1 for value in values[:last] if value is not None)
+
+
 def check_against_model(server, stream, seed, rounds):
     model = Model(server, stream, random.Random(seed))
     model.grow(25)
@@ -174,7 +184,11 @@ def check_against_model(server, stream, seed, rounds):
             live = map(entry, lines(server.get(url(stream, live="ndjson", limit=len(matches), **query)).body))
             assert by_shard(one for one in live if one[2] is not None) == matches, (seed, query)
         if query["shard"] is not None:
-            raw = server.get(url(stream, **query), headers=RAW)
+            try:
+                raw = server.get(url(stream, **query), headers=RAW)
+            except http.client.IncompleteRead:
+                assert bytes_before_last_error(expected) > RAW_HELD_BYTES, (seed, query)
+                continue
             assert lines(raw.body) == [one[2] for one in matches], (seed, query)
             assert int(raw.headers.get("millrace-skipped-count", 0)) == len(expected) - len(matches), (seed, query)
 
