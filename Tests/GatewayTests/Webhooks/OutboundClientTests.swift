@@ -247,6 +247,25 @@ import Testing
     try await peer.stop()
   }
 
+  /// The egress policy rejects these requests without any socket event that could wake the client's thread.
+  @Test(.timeLimit(.minutes(1)))
+  func `queued requests start after those before them have ended immediately`() async throws {
+    try await withOutbound(allowing: []) { settings in
+      settings.requestsPerOriginMax = 1
+    } _: { caller in
+      let request = OutboundRequest(
+        to: try OutboundTarget(url: "http://127.0.0.1:1/"), headers: OutboundHeaders(),
+        body: ByteBuffer(), timeout: .seconds(120))
+      let (results, sink) = AsyncStream.makeStream(of: Bool.self)
+      for _ in 0..<500 {
+        caller.client.send(request, on: caller.executor) { sink.yield($0.failure != nil) }
+      }
+      var failures = 0
+      for await isFailure in results.prefix(500) where isFailure { failures += 1 }
+      #expect(failures == 500)
+    }
+  }
+
   @Test func `a large body is sent completely`() async throws {
     let peer = try await ScriptedServer.start { channel, request, _ in
       channel.send("HTTP/1.1 200 OK\r\nX: y\r\nContent-Length: 7\r\n\r\n\(request.utf8.count)")

@@ -84,7 +84,11 @@ final class OutboundLoop {
       if !isOpen { break }
       turn()
       // Completed requests may have freed slots for waiting ones.
-      if startWaiting() { turn() }
+      if startWaiting() {
+        turn()
+        // These may have ended too, and no event would then start the others. A start makes the timer due.
+        _ = startWaiting()
+      }
       deliver()
       sockets.apply()
       let events = sockets.wait(until: inbox.maySleep() ? timer : .zero)
