@@ -16,6 +16,8 @@ def test_create_with_expiry_find_a_key_and_close(console, server, name):
     console.click("Close stream")
     console.see("End of stream")
     console.click("Find key")
+    # The page has a field with the same label.
+    console.see("Find the last record of a key")
     console.fill({"Key": "ada"})
     with console.page.expect_navigation(url=lambda url: "from=0" in url):
         console.click("Find")
