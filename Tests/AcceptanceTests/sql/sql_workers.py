@@ -11,7 +11,7 @@ ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) "
 WIDE_ROWS = ENDLESS + f"SELECT i, '{'x' * 4000}' AS text FROM n"
 # One call of instr() that takes seconds on this record. SQLite cannot interrupt it.
 HAYSTACK = {"hay": "a" * 680_000, "needle": "a" * 340_000 + "b"}
-STUCK = "instr(hay, needle) > 0"
+STUCK = "instr(hay || hay || hay || hay, needle) > 0"
 
 
 def sql(server, text):

@@ -179,7 +179,7 @@ def test_a_record_that_raises_an_error_is_dead_lettered_and_can_be_replayed(serv
 def test_only_the_record_that_exceeds_the_time_limit_is_dead_lettered(server, stream, name):
     slow = {"n": 2, "hay": "a" * 680_000, "needle": "a" * 340_000 + "b"}
     assert server.append_lines(stream, [{"n": 0}, {"n": 1}, slow, {"n": 3}]).status == 200
-    subscribe(server, name, stream, where="coalesce(instr(hay, needle), 0) = 0", select="n")
+    subscribe(server, name, stream, where="coalesce(instr(hay || hay || hay, needle), 0) = 0", select="n")
     assert numbers(drain(server, name)) == [0, 1, 3]
     [listed] = server.get(f"/v1/subscriptions/{name}/dead_letters").json["items"]
     assert listed["offset"] == "2" and "time" in listed["reason"]
