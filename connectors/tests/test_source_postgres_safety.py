@@ -139,9 +139,9 @@ def test_a_following_run_logs_every_repair_that_has_the_same_cause(source, repli
                     logs.append(message["log"]["message"])
                 elif message["type"] == "RECORD":
                     is_copied |= message["record"]["data"]["n"] == number
-                elif is_copied and message["type"] == "STATE":
-                    if "mark" not in message["state"]["global"]["stream_states"][0]["stream_state"]:
-                        break
+                elif (is_copied and message["type"] == "STATE"
+                      and "mark" not in message["state"]["global"]["stream_states"][0]["stream_state"]):
+                    break
             assert is_copied
             assert sum("A new snapshot repairs the stream" in line for line in logs) == 1
         process.kill()
