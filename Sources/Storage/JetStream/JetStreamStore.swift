@@ -327,6 +327,7 @@ final class StoreLoop {
     let isFirst = shard != nil || released[id] != nil || !context.pools.policy.isEnabled()
     let delay = isFirst ? .zero : options.pools.surveyEvery * (50 + random.below(100)) / 1000
     drop(id)
+    context.pools.removedShards.insert(id)
     shard?.remove()
     let (locator, purges) = (locator(of: id), context.purges.value)
     purges.add(after: delay, locator.remove)

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import contextlib
 import itertools
+import random
+import time
 from typing import Any
 
 import pytest
 
 from asking import is_whole, until
 from nats_proxy import NatsProxy
-from pooled import NodeClient, log_bytes, metric, new_cluster, restart
+from pooled import ModelStream, NodeClient, log_bytes, metric, nats, new_cluster, pooled_shards, restart, send
 from support.buckets import Bucket
 from support.erased_stream import AT_ONCE, ErasedStream, file_contents
+from support.server import drawn_seed
 
 
 def check_on(stream: ErasedStream, nodes: list[Any], key: str | None = None) -> None:
@@ -136,3 +140,30 @@ def test_every_node_reports_the_parts_that_another_node_has_deleted() -> None:
         cluster.settings += AT_ONCE
         restart(cluster, *cluster.nodes)
         until(lambda: all(node.get(path).json.get("state") == "incomplete" for node in (*others, first)), "it ends")
+
+
+def test_writes_that_follow_a_deletion_do_not_delay_an_erasure() -> None:
+    rng = random.Random(drawn_seed())
+    with new_cluster(*AT_ONCE, nodes=3) as cluster, concurrent.futures.ThreadPoolExecutor(1) as executor:
+        cluster.start()
+        until(lambda: is_whole(cluster), "all nodes serve")
+        first = cluster["n1"]
+        stream = ErasedStream(NodeClient(first))
+        stream.append("ada", "bob")
+        dedicated = ModelStream(first, "dedicated", shards=2)
+        send(first, "POST", f"{dedicated.path}/shards/0/records", {})
+        settings = nats(cluster, f"INFO.{dedicated.dedicated_log}")["config"]
+        send(first, "DELETE", dedicated.path)
+        # About one in ten of these appends stores the shard's first message after the purge.
+        for number in range(100):
+            doomed = ModelStream(first, f"doomed{number}")
+            append = executor.submit(first.call, "POST", f"{doomed.path}/records?create=false", {})
+            time.sleep(rng.uniform(0, 0.004))
+            send(rng.choice(cluster.nodes), "DELETE", doomed.path)
+            append.result()
+        until(lambda: all(metric(node, "pool_pending_purges") == 0 for node in cluster.nodes), "the shards are purged")
+        # The late creation of a dedicated log is too rare to wait for.
+        assert nats(cluster, f"CREATE.{dedicated.dedicated_log}", **settings)["did_create"]
+        stream.wait_done(stream.erase("ada", cascade=True))
+        assert len(pooled_shards(cluster)) == 1 and not log_bytes(cluster, "shard")
+        stream.check()

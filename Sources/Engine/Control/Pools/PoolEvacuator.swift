@@ -5,11 +5,14 @@ import Wire
 struct PoolEvacuator: Sendable {
   private typealias Entry = (shard: Shard, pool: PoolID)
   private static let shardsAtOnce = 4
+  private static let purgesPerRound = 32
 
   weak let engine: Engine?
   let interval: Duration
   /// The reasons that the previous round has logged.
   var reported: Set<String> = []
+  /// The deleted shards that the previous round found in retired pools.
+  var deleted: Set<ShardID> = []
 
   func schedule() {
     guard let engine, !engine.hasStopped else { return }
@@ -22,6 +25,7 @@ struct PoolEvacuator: Sendable {
     else { return }
     guard engine.catalog.features.isEnabled(.relocation) else { return schedule() }
     store.surveyRetiredPools { remaining in
+      let deleted = purgeDeleted(among: remaining.filter { index[$0.shard] == nil })
       let owned: [Entry] = remaining.compactMap { id, pool in
         guard let shard = index[id]?.shard, engine.home(of: shard) == .here else { return nil }
         return (shard, pool)
@@ -30,8 +34,18 @@ struct PoolEvacuator: Sendable {
         owned, of: Self.shardsAtOnce, on: { $0.shard.executor },
         each: { (entry: Entry, reply: @escaping @Sendable (String?) -> Void) in
           entry.shard.executor.execute { Self.evacuate(entry, engine, store, reply: reply) }
-        }, then: { finishRound($0) })
+        }, then: { finishRound($0, deleted: deleted) })
     }
+  }
+
+  /// Returns the deleted shards. They are purged in their second round, because the usual purge may still be queued.
+  private func purgeDeleted(among absent: [(shard: ShardID, pool: PoolID)]) -> Set<ShardID> {
+    guard let pools = engine?.pools else { return [] }
+    let found = absent.filter { pools.wasRemoved($0.shard) }
+    for (shard, pool) in found.filter({ deleted.contains($0.shard) }).prefix(Self.purgesPerRound) {
+      pools.executor.execute { pools.removeOrphan(shard, from: pool) }
+    }
+    return Set(found.map(\.shard))
   }
 
   /// Replies with the reason that the shard is still in the pool, or with nil.
@@ -51,8 +65,9 @@ struct PoolEvacuator: Sendable {
     }
   }
 
-  private func finishRound(_ reasons: [String?]) {
+  private func finishRound(_ reasons: [String?], deleted: Set<ShardID>) {
     var next = self
+    next.deleted = deleted
     next.reported = Set(reasons.compactMap { $0 })
     if let reason = next.reported.subtracting(reported).min() { engine?.services.notice(reason) }
     next.schedule()

@@ -1,4 +1,5 @@
-// Purges the shards that the catalog lacks, which a crash during a creation or deletion leaves behind.
+// Purges the shards that the catalog lacks. A crash during a creation or deletion leaves them behind, and so does a
+// write that overlaps the deletion.
 import Wire
 
 /// The first node of the cluster checks one pool per interval. It checks the dedicated logs only while a cascade waits,
@@ -73,7 +74,8 @@ final class PoolReconciler {
   private func found(_ absent: [ShardID], in pool: PoolID?, at time: Duration) {
     let known = absentSince.removeValue(forKey: pool) ?? [:]
     for shard in absent {
-      if let since = known[shard], time - since >= pools.options.orphanAfter {
+      let patience = pools.wasRemoved(shard) ? .zero : pools.options.orphanAfter
+      if let since = known[shard], time - since >= patience {
         let place = pool.map { "pool \($0.number)" } ?? "NATS"
         engine?.services.notice("purging shard \(shard) from \(place), because no resource uses it")
         pools.removeOrphan(shard, from: pool)

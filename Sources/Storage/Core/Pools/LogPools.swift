@@ -30,6 +30,8 @@ package protocol LogPools: Sendable {
   /// Replies on `executor` with the shards that have messages in `pool`, or with nil if it does not respond.
   /// - Parameter pool: Nil stands for the dedicated logs.
   func shards(in pool: PoolID?, reply: @escaping @Sendable ([ShardID]?) -> Void)
+  /// Whether this node has recently seen the shard's deletion.
+  func wasRemoved(_ shard: ShardID) -> Bool
   /// Deletes the dedicated logs of a shard that the catalog lacks, and its messages in `pool`. *(`executor`)*
   func removeOrphan(_ shard: ShardID, from pool: PoolID?)
 }
@@ -49,7 +51,8 @@ package struct PoolOptions: Sendable {
   package var idleAfter = Duration.seconds(60)
   /// The interval at which the pools are listed and some of them are measured.
   package var surveyEvery = Duration.seconds(10)
-  /// A shard that is absent from the catalog for this long is purged. A stream's initial content precedes its entry.
+  /// A shard that is absent from the catalog for this long is purged, even if this node has not seen its deletion.
+  /// A stream's initial content precedes its entry.
   package var orphanAfter = Duration.seconds(3600)
   /// The number of pools with room that are created ahead of need.
   package static let sparePools = 2

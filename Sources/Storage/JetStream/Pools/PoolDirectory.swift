@@ -38,6 +38,7 @@ final class PoolDirectory: Sendable {
 
   private let options: PoolOptions
   private let state = Mutex(State())
+  let removedShards = RemovedShards()
 
   init(_ options: PoolOptions) { self.options = options }
 

@@ -52,6 +52,8 @@ struct PooledShards: LogPools {
     }
   }
 
+  func wasRemoved(_ shard: ShardID) -> Bool { directory.removedShards.contains(shard) }
+
   /// Deletes the messages of a shard that the catalog lacks. Its entry in the registry stays, so that the shard is
   /// reported as lost instead of empty if a suspended node still adds it to the catalog.
   func removeOrphan(_ shard: ShardID, from pool: PoolID?) {
