@@ -4638,11 +4638,11 @@ paths:
                 path:
                   description: |
                     The records path of a stream or shard, the path of the rows or one row of a view, or a Durable Streams path, without a query string.
-                    For several streams, use
+                    Percent-encode the key of a row. For several streams, use
                     `/v1/records?streams=NAME,NAME` or `/v1/records?prefix=TEXT`, which do not support `where`.
                     For a statement, use `/v1/sql`, optionally with the query string of `GET /v1/sql`.
                   type: string
-                  pattern: "^/v1/(streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit|_webhook_events)(/shards/[0-9]+)?/records|views/[A-Za-z0-9][A-Za-z0-9._~-]{0,254}/rows(/[A-Za-z0-9._~%-]+)?|stream/[A-Za-z0-9][A-Za-z0-9._/%-]*|records[?](streams|prefix)=.*|sql([?].*)?)$"
+                  pattern: "^/v1/(streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit|_webhook_events)(/shards/[^/?#]+)?/records|views/[A-Za-z0-9][A-Za-z0-9._~-]{0,254}/rows(/[^/?#]+)?|stream/[^?#]+|records[?].+|sql([?].*)?)$"
                 ttl:
                   description: The time within which the ticket must first be used, from 1s to 10m. The default is 60s.
                   $ref: "#/components/schemas/Duration"
