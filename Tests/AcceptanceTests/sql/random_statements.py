@@ -32,7 +32,8 @@ REFRESH_SHAPES = (
     "SELECT id, rank() OVER (PARTITION BY ok ORDER BY v) AS ref, v, s, ok FROM {0} x",
     "SELECT id, ref, sum(v) OVER (PARTITION BY ref ORDER BY id) AS v, s, ok FROM {0} x",
     "SELECT id, ref, v, lag(s) OVER (ORDER BY {names}) AS s, ok FROM {0} x",
-    "SELECT row_number() OVER (ORDER BY {names}) AS id, ref, v, s, ok FROM {0} x",
+    # A constant upper limit on the number would make this incremental, and no condition has one for `v`.
+    "SELECT id, ref, row_number() OVER (ORDER BY id, ref, x.v, s, ok) AS v, s, ok FROM {0} x",
     "SELECT {names} FROM {0} x EXCEPT SELECT {names} FROM {1} y WHERE y.ok",
     "SELECT {names} FROM {0} x UNION SELECT {names} FROM {1} y UNION ALL SELECT {names} FROM a",
     "SELECT {names} FROM {0} x INTERSECT SELECT {names} FROM {1} y",

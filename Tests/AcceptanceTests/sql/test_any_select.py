@@ -46,6 +46,8 @@ SPECIAL_STATEMENTS = (
     "WHERE coalesce(g.n, 0) = a.ref",
     "SELECT id, b.v, c.s FROM a LEFT JOIN b USING (id) LEFT JOIN c USING (id)",
     "SELECT id, rn FROM (SELECT id, row_number() OVER (ORDER BY v, id) AS rn FROM a) WHERE rn BETWEEN 2 AND 3",
+    "SELECT count(*) AS n, min(t.ref) AS ref FROM (SELECT row_number() OVER (ORDER BY id, ref) AS id, ref FROM q) t "
+    "JOIN c ON c.ref = t.ref WHERE t.id BETWEEN 1 AND 4",
     "SELECT ref, n, rn FROM (SELECT ref, count(*) AS n, row_number() OVER (ORDER BY count(*) DESC, ref) "
     "AS rn FROM p GROUP BY ref) WHERE rn <= 2",
     "SELECT a.id IN (SELECT b.ref FROM b) AS k, count(*) AS n FROM a GROUP BY k",
