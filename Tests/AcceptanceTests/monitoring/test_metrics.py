@@ -5,7 +5,7 @@ import time
 
 from support.consumers import ack, pull, settle, subscribe
 from support.metrics import families, value
-from support.polling import until
+from support.polling import poll, until
 from support.server import EventReader, TimedOut
 
 
@@ -15,10 +15,15 @@ def test_the_process_figures_are_the_processs(server):
     resident = value(found, "process_resident_memory_bytes")
     assert abs(resident - server.resident_bytes) < 64 << 20
     assert value(found, "process_cpu_seconds", "_total") > 0
-    assert abs(value(found, "process_open_fds") - len(list((proc / "fd").iterdir()))) <= 3
     assert value(found, "process_max_fds") > 100
     assert 0 <= time.time() - value(found, "process_start_time_seconds") < 7200
-    assert value(found, "process_threads") == len(list((proc / "task").iterdir()))
+
+    def difference(metric, folder):
+        return abs(value(families(server), metric) - len(list((proc / folder).iterdir())))
+
+    # Descriptors and threads can open or close between the scrape and the listing, so both are read again.
+    assert poll(lambda: difference("process_open_fds", "fd") <= 3)
+    assert poll(lambda: difference("process_threads", "task") == 0)
     builds = found["millrace_build_info"].samples
     assert len(builds) == 1 and builds[0].value == 1 and builds[0].labels["version"]
 
