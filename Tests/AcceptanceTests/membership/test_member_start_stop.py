@@ -3,6 +3,7 @@
 import contextlib
 import datetime
 import fcntl
+import json
 import signal
 import socket
 import subprocess
@@ -46,12 +47,15 @@ def test_without_its_seed_it_has_a_view_of_itself_after_the_hold():
 
 def test_it_finds_those_that_it_knew_when_no_seed_is_named_any_more():
     with crowd_of(anywhere(), 4) as crowd:
-        crowd.hold(1)
         member = crowd[2]
+        # Peers are saved a few seconds after they join.
+        assert poll(lambda: len(json.loads((member.state / "member.json").read_text())["peers"]) == 3)
         member.kill()
         member.joins = []
         member.start()
         crowd.wait_agreed(5)
+        # Without saved peers it would start alone, and wait for the others to contact it.
+        assert member.told("view")[0]["members"] != [member.id]
 
 
 def test_ipv6_works_as_ipv4_does():
