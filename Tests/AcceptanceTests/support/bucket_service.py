@@ -84,8 +84,9 @@ def expected_signature(method: str, target: str, headers: dict[str, str], region
 def service() -> Service:
     """Starts the service on first use, with the bucket `BUCKET`. It runs until this process exits."""
     cleanup = contextlib.ExitStack()
-    atexit.register(cleanup.close)
     folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="millrace-s3-")))
+    # Exit handlers run in reverse order, so the service stops before the folder's own handler removes its files.
+    atexit.register(cleanup.close)
     started = Service(free_port())
     command, environment = _command(started.port, folder)
     with (folder / "log").open("wb") as log:
