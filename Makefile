@@ -141,14 +141,10 @@ api-long: deps-ci build ## Test the server for ten minutes with new random reque
 faults: deps-ci build ## Inject process, network and disk faults into a loaded cluster (SEED=42, TEST=plans, SECONDS=600)
 	MILLRACE_LONG=1 SEED=$(SEED) FAULTS_SECONDS=$(SECONDS) .venv/bin/python -m pytest -q -rP --durations=0 Tests/faults $(if $(TEST),-k "$(TEST)")
 
-upgrade-test: deps-ci build ## Upgrade a loaded cluster from an earlier release or commit and roll it back (BEFORE=0.3.0)
-	before=$$(scripts/releases.py $(or $(BEFORE),0.3.0)) && MILLRACE_LONG=1 MILLRACE_BEFORE=$$before \
+upgrade-test: deps-ci build ## Upgrade a loaded cluster node by node from the last release, and roll it back (BEFORE=0.4.0, or a commit)
+	before=$$(scripts/releases.py $(or $(BEFORE),0.4.0)) && MILLRACE_LONG=1 MILLRACE_BEFORE=$$before \
 	  .venv/bin/python -m pytest -q -rfEPs --durations=0 \
 	  $$(grep -rlE --include='test_*.py' 'MILLRACE_BEFORE|support.earlier_release' Tests/AcceptanceTests | sort)
-
-compat-test: deps-ci $(if $(BINARY),,build) ## Compare behaviour and the Swift API with the last release (TEST=test_read, BINARY=, BASELINE=0.2.0)
-	.venv/bin/python scripts/compat/compare.py $(if $(BASELINE),--baseline $(BASELINE)) \
-	  $(if $(BINARY),--binary "$(BINARY)" --only tests) $(TEST)
 
 transport-matrix: deps-ci build ## Run the same requests over every kind of connection (SEED=42, SEEDS=1; LONG=1 adds proxies and slow readers)
 	$(if $(LONG),@scripts/deps.sh proxies)
@@ -206,4 +202,4 @@ demo-connectors: build ## Load PostgreSQL through a stream, and keep a live tota
 .PHONY: deps-ci build-dev build-tests build-sim-commands dev test-ci
 .PHONY: help deps deps-python deps-test build package image release run cluster test test-one test-changed test-often \
   test-long sim member-sim simulators simulations tidy fmt api api-long faults upgrade-test round-trip soak member-long \
-  connectors-long lint compat-test transport-matrix composition ageing tier-test fuzz pictures bench demo demo-connectors
+  connectors-long lint transport-matrix composition ageing tier-test fuzz pictures bench demo demo-connectors

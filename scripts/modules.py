@@ -10,14 +10,13 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 
 
 @functools.cache
-def folders(root: pathlib.Path = ROOT) -> dict[str, str]:
-    """Maps the name of each Swift module under `Sources` to its folder, relative to `root`."""
-    manifest = (root / "Package.swift").read_text(encoding="utf-8")
-    # Releases before 0.4.0 name each folder after its module.
+def folders() -> dict[str, str]:
+    """Maps the name of each Swift module under `Sources` to its folder, relative to the repository."""
+    manifest = (ROOT / "Package.swift").read_text(encoding="utf-8")
     libraries = re.findall(r'\bmodule\(\s*"(\w+)",(?:\s*in: "([\w/]+)")?', manifest)
     return {name: f"Sources/{folder or name}" for name, folder in [*libraries, ("millrace", "")]}
 
 
-def module_of(file: str, root: pathlib.Path = ROOT) -> str | None:
-    """Returns the module that contains `file`, which is relative to `root`."""
-    return next((name for name, folder in folders(root).items() if file.startswith(f"{folder}/")), None)
+def module_of(file: str) -> str | None:
+    """Returns the module that contains `file`, which is relative to the repository."""
+    return next((name for name, folder in folders().items() if file.startswith(f"{folder}/")), None)

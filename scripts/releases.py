@@ -16,8 +16,9 @@ import sys
 import tempfile
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
-RELEASES = {"0.3.0": "e795a706", "0.2.0": "e756a676", "0.2.0-pre": "2cacb39", "0.1.0": "d647a56"}
-"""The commit of each release, newest first. 0.2.0-pre reports its version as 0.2.0, but has no gated features."""
+RELEASES = {"0.4.0": "82d8e8b9", "0.3.0": "e795a706"}
+"""The commit of each release that tests use, newest first. A node of 0.3.0 is too old to join a current cluster."""
+LAST = next(iter(RELEASES))
 
 
 class Unavailable(Exception):

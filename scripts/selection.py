@@ -65,8 +65,7 @@ TOUCHED = {
     "scripts/timeouts": ["Tests/test_runner.py"],
     "scripts/selection.py": ["Tests/test_runner.py"],
     **dict.fromkeys(
-        ["scripts/skips.py", "scripts/lint", "scripts/compat/", "Tests/compat/", "ruff.toml", "mypy.ini",
-         "scripts/deps.sh", "scripts/releases.py"],
+        ["scripts/skips.py", "scripts/lint", "ruff.toml", "mypy.ini", "scripts/deps.sh", "scripts/releases.py"],
         ["Tests/tooling/test_*.py"]),
     "scripts/cluster.py": [
         f"{ACCEPTANCE}/cluster/test_*.py", "Tests/faults/test_*.py", f"{ACCEPTANCE}/*/test_pages.py",

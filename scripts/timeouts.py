@@ -1,4 +1,4 @@
-"""Tells a test that ran out of time from one that found a fault, for `make test` and `make compat-test`."""
+"""Tells a test that ran out of time from one that found a fault."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class ProcessWatch:
         self._has_lost_a_shared_server = False
 
     def install(self) -> None:
-        """Wraps `subprocess.Popen` in this process, which also covers the helpers of an earlier release's tests."""
+        """Wraps `subprocess.Popen` in this process."""
         start, send_signal = subprocess.Popen.__init__, subprocess.Popen.send_signal
         names = {"millrace", os.path.basename(os.environ.get("MILLRACE_BINARY", "millrace"))}
 

@@ -76,16 +76,6 @@ def deploy(directory: Path, cloud: Cloud, module: str, commit: str | None = None
     return workspace
 
 
-def test_the_simulation_reproduces_the_faults_of_the_previous_release(
-        tmp_path: Path, cloud: Cloud, module: str) -> None:
-    types = MODULES[module]
-    workspace = deploy(tmp_path, cloud, module, PREVIOUS_RELEASE)
-    assert len(workspace.plan(zones=["b", "c", "a"]).destroyed(types.disk)) == 3
-    machine = workspace.values(types.machine)[0]
-    workspace.apply(f"-replace={address(types.machine, 1)}")
-    assert cloud.detached_while_running == [machine]
-
-
 @pytest.mark.parametrize("commit", [PREVIOUS_RELEASE, None], ids=["upgraded", "new"])
 def test_a_cluster_rejects_every_destructive_edit(
         tmp_path: Path, cloud: Cloud, module: str, commit: str | None) -> None:

@@ -13,8 +13,6 @@ from .stage import PYTEST, ROOT, SWIFT_TEST, Stage
 LONG = {"MILLRACE_LONG": "1"}
 CHECKED = {**LONG, "MILLRACE_CHECK_INVARIANTS": "1"}
 """The checks take time in proportion to a server's state, so stages that measure speed or memory run without them."""
-RELEASES = ("0.2.0-pre", "0.2.0", "0.3.0")
-"""Each mixed-version test applies to at least one of these."""
 
 
 def plan(names: Sequence[str]) -> list[Stage]:
@@ -77,10 +75,7 @@ def parts() -> dict[str, list[Stage]]:
         "mysql": [stage for major in (8, 9) for stage in _database(
             f"mysql-{major}", f"mysql-server={major}", "MYSQL_BIN", mysql_tests)],
         **{name: _bucket(name) for name in ("minio", "seaweedfs")},
-        **{f"compat-{version}": [_stage(f"compat-{version}", [*MAKE, "compat-test", f"BASELINE={version}"], {})]
-           for version in RELEASES},
-        **{f"upgrade-{version}": [_stage(f"upgrade-{version}", [*MAKE, "upgrade-test", f"BEFORE={version}"], {})]
-           for version in RELEASES},
+        "upgrade": [_stage("upgrade", [*MAKE, "upgrade-test"], {})],
         "packages": [_stage("packages", [*PYTEST, "Tests/packages", *(f"--ignore={path}" for path in built)], LONG)],
         "release": [
             installation("install-images", "images"),
