@@ -267,9 +267,7 @@ def test_webhooks_are_verified() -> None:
             millrace.verify_webhook(secret, {**headers, **changed}, sent_body)
 
 
-def test_deprecated_exception_names_are_aliases() -> None:
-    assert millrace.NotGenuine is millrace.WebhookVerificationError
-    assert millrace.ServerTrouble is millrace.ServerError
+def test_a_5xx_status_is_a_server_error() -> None:
     assert type(millrace.errors.problem({"status": 503})) is millrace.ServerError
 
 

@@ -25,7 +25,6 @@ from .errors import (
     Problem,
     RateLimited,
     ServerError,
-    ServerTrouble,
     StaleProducer,
     StreamClosed,
     StreamReplaced,
@@ -40,14 +39,13 @@ from .reader import Reader, SkippedRecord
 from .records import Appended, New, Range, Record
 from .sql import SQLResult, SQLRows
 from .views import Row, ViewEvent
-from .webhooks import NotGenuine, Webhook, WebhookVerificationError, verify_webhook
+from .webhooks import Webhook, WebhookVerificationError, verify_webhook
 
-__version__ = "1.0.0"
+__version__ = "2.0.0"
 __all__ = [
     "Appended", "AsyncClient", "BadRequest", "Client", "Closed", "Conflict", "Consumer", "DecodeError", "Delivery",
-    "FilterMismatch", "Forbidden", "IncompleteResult", "Message", "MillraceError", "New", "NotFound", "NotGenuine",
-    "Problem", "Producer", "Range", "RateLimited", "Reader", "Record", "Row", "SQLResult", "SQLRows", "ServerError",
-    "ServerTrouble", "Settling", "SkippedRecord", "StaleProducer", "StreamClosed", "StreamEvent", "StreamReplaced",
-    "TokenError", "Trimmed", "Unauthenticated", "Unreachable", "ViewEvent", "Webhook", "WebhookVerificationError",
-    "verify_webhook",
+    "FilterMismatch", "Forbidden", "IncompleteResult", "Message", "MillraceError", "New", "NotFound", "Problem",
+    "Producer", "Range", "RateLimited", "Reader", "Record", "Row", "SQLResult", "SQLRows", "ServerError", "Settling",
+    "SkippedRecord", "StaleProducer", "StreamClosed", "StreamEvent", "StreamReplaced", "TokenError", "Trimmed",
+    "Unauthenticated", "Unreachable", "ViewEvent", "Webhook", "WebhookVerificationError", "verify_webhook",
 ]

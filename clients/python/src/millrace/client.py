@@ -40,7 +40,7 @@ logger = logging.getLogger("millrace")
 
 DEFAULT_URL = "http://localhost:8420"
 APPENDED_AT_ONCE, BYTES_AT_ONCE = 10_000, 4 << 20
-"""The records and bytes that every server version accepts in one append request by default."""
+"""The records and bytes that the server accepts in one append request by default."""
 
 
 class AsyncClient:

@@ -145,9 +145,6 @@ class ServerError(Problem):
     """The server failed or was unavailable (5xx). If the error was retryable, the client has already retried."""
 
 
-ServerTrouble = ServerError
-"""Deprecated alias of `ServerError`."""
-
 _BY_CODE: dict[str, type[Problem]] = {
     "stream_replaced": StreamReplaced, "trimmed": Trimmed, "stale_producer": StaleProducer,
     "stream_closed": StreamClosed,

@@ -54,20 +54,6 @@ class Response(NamedTuple):
     stream: aiohttp.ClientResponse | None = None
     """The open response of a streamed request, whose body the caller must read or close."""
 
-    @property
-    def had_doubt(self) -> bool:
-        """Deprecated. Use `maybe_applied`."""
-        return self.maybe_applied
-
-    @property
-    def response(self) -> aiohttp.ClientResponse | None:
-        """Deprecated. Use `stream`."""
-        return self.stream
-
-
-Answer = Response
-"""Deprecated. Use `Response`."""
-
 
 class _Resolver(aiohttp.ThreadedResolver):
     """Also resolves host names after the main thread has ended, when Python's thread pools reject new work."""
@@ -116,7 +102,7 @@ class Transport:
                 raise ValueError(f"the header {name!r} must not contain a line break")
         self.timeout, self.retry_for, self.loads = timeout, retry_for, loads
         self._token, self._ssl, self._proxy = token, ssl_context, proxy
-        self._headers = {"Accept-Encoding": "gzip", "User-Agent": "millrace-python/1.0.0", **(headers or {})}
+        self._headers = {"Accept-Encoding": "gzip", "User-Agent": "millrace-python/2.0.0", **(headers or {})}
         self._connections_max = connections_max
         self._session: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None

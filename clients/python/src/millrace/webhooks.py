@@ -21,10 +21,6 @@ class WebhookVerificationError(MillraceError):
     code = "not_genuine"
 
 
-NotGenuine = WebhookVerificationError
-"""Deprecated alias of `WebhookVerificationError`."""
-
-
 class Webhook(NamedTuple):
     """A webhook delivery whose signature has been verified."""
 
