@@ -14,6 +14,7 @@ import { badge, facts, notice, section, withCode } from "../ui/basics.js";
  * @property {Work} without_owner
  * @property {string | null} reason
  * @property {string | null} unready
+ * @property {{version: number, latest: number, waiting_for: string[]}} [format]
  * @property {string[]} [warnings]
  * @property {string[]} [remarks]
  * @property {string | null} [last_backup_at]

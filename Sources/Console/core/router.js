@@ -52,9 +52,9 @@ export function navigate(url = location.href) {
   router.dispatchEvent(new Event("change"));
 }
 
-/** Returns the current route, after rewriting `/` and the URLs of earlier releases, such as `/?stream=orders`. */
+/** Returns the current route, after rewriting `/` to the overview and `/?stream=NAME` to that stream. */
 export function currentRoute() {
-  if (["/", "/console", "/console/tail.html"].includes(location.pathname)) {
+  if (["/", "/console"].includes(location.pathname)) {
     const { stream, ...query } = Object.fromEntries(new URLSearchParams(location.search));
     history.replaceState(
       null,

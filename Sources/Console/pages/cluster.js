@@ -19,6 +19,19 @@ function lastBackup({ last_backup_at: time }) {
   return { label: "Last backup", value: time ? ago(time) : "None" };
 }
 
+/**
+ * Names the store's format version, and the nodes that a change of the format waits for.
+ * @param {Cluster} cluster
+ */
+function storeFormat({ format }) {
+  if (!format) return null;
+  const { version, latest, waiting_for: nodes } = format;
+  if (version >= latest) return h("p", { class: "muted small" }, `Store format ${version}`);
+  const names = new Intl.ListFormat("en-GB").format(nodes);
+  const condition = nodes.length ? ` once ${names} ${nodes.length === 1 ? "is" : "are"} upgraded` : "";
+  return notice("info", `Upgrade in progress: store format ${version} changes to ${latest}${condition}.`);
+}
+
 /** @param {Cluster} cluster @param {ClusterNode} node */
 function standalone(cluster, node) {
   return [
@@ -31,6 +44,7 @@ function standalone(cluster, node) {
       { label: "Queries and views", value: count(node.queries ?? 0) },
       lastBackup(cluster),
     ]),
+    storeFormat(cluster),
     section(
       { title: "This server" },
       h(
@@ -70,6 +84,7 @@ function clustered(cluster, nodes, refresh) {
       },
       lastBackup(cluster),
     ]),
+    storeFormat(cluster),
     section(
       { title: "Nodes", actions: curlButton({ path: "/v1/cluster/nodes" }) },
       nodesTable(cluster, nodes, refresh),

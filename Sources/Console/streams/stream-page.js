@@ -39,8 +39,7 @@ function chooseTab(name, query, stream) {
     { id: "settings", title: "Settings" },
   ].flatMap(item => (item ? [item] : []));
   const implied = RECORD_PARAMETERS.some(parameter => query.has(parameter)) ? "records" : null;
-  // Earlier releases had a tab for subscriptions only.
-  const wanted = query.get("tab") === "subscriptions" ? "resources" : (query.get("tab") ?? implied);
+  const wanted = query.get("tab") ?? implied;
   return { available, tab: available.find(({ id }) => id === wanted)?.id ?? available[0].id };
 }
 

@@ -70,9 +70,6 @@ export function notice(tone, ...children) {
   return h("div", { class: `notice ${tone}` }, icon(name), h("div", null, children));
 }
 
-/** @type {Record<string, string>} */
-const MISSING_REASONS = { unsupported: "runs an older version", not_ready: "is not ready" };
-
 /**
  * Says that data is partial, or returns null.
  * @param {{node: string | null, reason: string}[] | undefined} nodes `missing_nodes`
@@ -80,7 +77,8 @@ const MISSING_REASONS = { unsupported: "runs an older version", not_ready: "is n
 export function missingNodesNotice(nodes) {
   if (!nodes?.length) return null;
   const causes = nodes.map(
-    ({ node, reason }) => `${node ? `node ${node}` : "a node"} ${MISSING_REASONS[reason] ?? "did not respond"}`,
+    ({ node, reason }) =>
+      `${node ? `node ${node}` : "a node"} ${reason === "not_ready" ? "is not ready" : "did not respond"}`,
   );
   return notice("warn", `This data is incomplete, because ${[...new Set(causes)].join(" and ")}.`);
 }

@@ -91,6 +91,17 @@ def test_the_pages_describe_a_single_server_without_tokens(console, server):
     console.screenshot("audit-empty")
 
 
+def test_the_cluster_page_shows_the_store_format_and_the_nodes_that_an_upgrade_waits_for(console, server):
+    page = console.open(server, "/console/cluster")
+    status = server.get("/v1/cluster?unreadable=true").json
+    console.see(f"Store format {status['format']['version']}")
+    page.route("**/v1/cluster?unreadable=true", lambda route: route.fulfill(json=status))
+    for nodes, ending in (["n3"], " once n3 is upgraded."), (["n2", "n3"], " once n2 and n3 are upgraded."), ([], "."):
+        status["format"] = {"version": 1, "latest": 2, "waiting_for": nodes}
+        page.reload()
+        console.see(f"Upgrade in progress: store format 1 changes to 2{ending}")
+
+
 def test_resources_and_their_token_link_to_each_other_also_after_it_is_revoked(console):
     with ConnectorServer(kinds=["source-odd"]) as server:
         server.create("orders")

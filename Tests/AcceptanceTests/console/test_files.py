@@ -48,7 +48,7 @@ def test_every_file_is_served_and_each_page_is_within_its_budget(server):
         assert sum(sizes[name] for name in with_imports(frame | {page})) < 125_000, page
 
 
-@pytest.mark.parametrize("path", ["/", "/console/tail.html", "/console/streams", "/console/streams/orders"])
+@pytest.mark.parametrize("path", ["/", "/console", "/console/streams", "/console/streams/orders"])
 def test_every_page_is_the_same_document(server, path):
     response = server.get(path)
     assert (response.status, response.body) == (200, (embed_console.CONSOLE / "index.html").read_bytes())

@@ -222,7 +222,7 @@ def test_a_stream_with_many_shards_is_shown_one_shard_at_a_time(console, server,
 
 @pytest.mark.long
 def test_a_missing_stream_is_reported_and_appears_once_it_exists(console, server, name):
-    console.open(server, f"/console/tail.html?stream={name}")
+    console.open(server, f"/console/streams/{name}")
     console.see("Stream not found")
     console.screenshot("missing")
     server.create(name)

@@ -17,13 +17,13 @@ def create_token(server, name, scopes, root=None):
     return server.request("PUT", f"/v1/tokens/{name}", {"scopes": scopes}, headers).json["secret"]
 
 
-def test_urls_of_earlier_releases_open_the_stream(console, server, name):
+def test_links_with_parameters_open_the_records_of_a_stream(console, server, name):
     server.create(name, {"shards": 4})
     server.append(name, {"n": "first"}, {"Record-Key": "a"}, shard=1)
     server.append(name, {"n": "second"}, {"Record-Key": "b"}, shard=2)
     for path, values in [
         ("/?stream={}", ["second", "first"]), ("/console?stream={}&key=a&from=-50", ["first"]),
-        ("/console/tail.html?stream={}&shard=2&from=0", ["second"]), ("/?stream={}&from=tail", []),
+        ("/console/streams/{}?shard=2&from=0", ["second"]), ("/?stream={}&from=tail", []),
     ]:
         page = console.open(server, path.format(name))
         expect(page.locator(".record-state")).to_have_text("Live")

@@ -136,7 +136,7 @@ def test_delete_needs_the_name_and_lists_the_resources_that_it_breaks(console, f
     server.request("PUT", "/v1/subscriptions/billing", {"stream": "orders"})
     server.request("PUT", "/v1/inboxes/shop", {"stream": "orders", "scheme": "github"})
     query_api.create(server, "views", "totals", "SELECT count(*) AS n FROM orders")
-    console.open(server, "/console/streams/orders?tab=subscriptions")
+    console.open(server, "/console/streams/orders?tab=resources")
     rows = console.rows("Readers and writers")
     expect(rows).to_have_text(["totalsViewReads–", "shopInboxWrites–", "billingSubscriptionReads–"])
     assert [link.get_attribute("href") for link in rows.get_by_role("link").all()] == [

@@ -10,7 +10,7 @@ enum ConsolePage {
     + "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     + "require-trusted-types-for 'script'; trusted-types 'none'"
 
-  /// `GET /`, `GET /console` and `GET /console/tail.html`. The query string is left for the page's script.
+  /// `GET /` and `GET /console`. The query string is left for the page's script.
   static func home(_ request: Request) throws(Problem) {
     try respond(request, with: "index.html")
   }
