@@ -32,7 +32,7 @@ def test_concurrent_servers_with_equal_ids_and_timestamps_keep_all_rows(target):
 
 
 def create_earlier_table(target, key, *rows):
-    """Creates the table as version 0.2.0 did, with a column that the user added."""
+    """Creates the table without a companion table, and with a column that the user added."""
     is_sqlite = target.connector == "destination-sqlite"
     name, time, number = (("orders",), "text", "") if is_sqlite else (("public", "orders"), "timestamptz", "numeric")
     target.connection.execute(

@@ -89,7 +89,7 @@ def test_an_inheriting_table_is_not_published_with_its_parent(source, replica):
     source.execute(f"{ITEM}; CREATE TABLE child () INHERITS (item); INSERT INTO child VALUES (1, 1)")
     assert "inherit" in warnings(replica.sync())
     source.execute("UPDATE item SET n = 2")
-    source.execute("ALTER PUBLICATION millrace ADD TABLE child")  # as earlier releases did
+    source.execute("ALTER PUBLICATION millrace ADD TABLE child")  # An existing publication can have it.
     assert 'ALTER TABLE "public"."child" REPLICA IDENTITY FULL' in warnings(replica.sync())
 
 

@@ -90,7 +90,7 @@ class TableState:
         stored = json.loads(document)
         state = from_fields(cls, stored)
         state.gaps = {kind: from_fields(Gap, gap) for kind, gap in stored.get("gaps", {}).items()}
-        if message := stored.get("gap"):  # an earlier version stored only the latest finding
+        if message := stored.get("gap"):  # a stored state can hold a single finding under this name
             cause = stored.get("gap_cause")
             state.gaps[cause or "table"] = Gap(message, state.gap_at_ms, cause)
         state.changes = {name: from_fields(ChangeState, one) for name, one in stored.get("changes", {}).items()}
