@@ -299,18 +299,34 @@ def test_a_rejected_resend_does_not_forget_the_batch_in_flight(cli, server, stre
     assert json.loads(path.read_text()[:4096])["ends"] == ends
 
 
-def test_a_version_1_resume_file_resends_its_batch_unchanged(cli, server, stream):
-    append_file(cli, stream, "a.csv", table("1", "2", "a,b"), code=65)
+def test_a_resume_file_in_another_format_needs_restart(cli, server, stream):
+    append_file(cli, stream, "a.jsonl", "1\nx\n", code=65)
     [path] = cli.home.glob("state/millrace/append/*")
-    first, second = table("1", "2").encode(), table("1", "2", "007", "4").encode()
+    path.write_text(json.dumps({**json.loads(path.read_text()[:4096]), "version": 1}))
+    for _ in range(2):  # The rejection must not discard the file.
+        error = append_file(cli, stream, "a.jsonl", "1\n2\n", code=1).error
+        assert "saved its progress in format 1" in error and "--restart" in error
+    assert values(server, stream) == [1]
+    cli.run("append", stream, "a.jsonl", "--restart")
+    assert values(server, stream) == [1, 1, 2]
+
+
+def test_a_stored_resume_file_resends_its_batch_unchanged(cli, server, stream):
+    """The file is written here, so that a change of its format or of the checksum of the options fails this test."""
+    append_file(cli, stream, "a.csv", table("1", "2", "a,b"), "--null", "NA", code=65)
+    [path] = cli.home.glob("state/millrace/append/*")
+    first, second = table("1", "2").encode(), table("1", "2", "3", "4").encode()
+    options = b"\n".join([b"", b"", b"", b"", b"0", b"", b"false", b"4=NA"])
     path.write_text(json.dumps({
-        **json.loads(path.read_text()[:4096]), "version": 1, "types": None, "producer": "old", "sequence": 0,
+        "version": 2, "incarnation": server.get(f"/v1/streams/{stream}").json["incarnation"],
+        "options": f"{crc32c(options):x}", "types": "nn", "producer": "stored", "sequence": 0,
         "start": [0, len(first), 4, crc32c(first), 2], "ends": [[0, len(second), 6, crc32c(second), 4]]}))
-    headers = {"Content-Type": "application/x-ndjson", "Producer-Id": "old", "Producer-Epoch": "1", "Producer-Seq": "0"}
-    body = b'{"id":2,"x":"007"}\n{"id":3,"x":4}\n'
+    producer = {"Producer-Id": "stored", "Producer-Epoch": "1", "Producer-Seq": "0"}
+    body = b'{"id":2,"x":3}\n{"id":3,"x":4}\n'
+    headers = {"Content-Type": "application/x-ndjson", **producer}
     assert server.request("POST", f"/v1/streams/{stream}/records", body, headers).status == 200
-    append_file(cli, stream, "a.csv", table("1", "2", "007", "4", "5"))
-    assert values(server, stream) == column(1, 2, "007", 4, 5)
+    append_file(cli, stream, "a.csv", table("1", "2", "3", "4", "5"), "--null", "NA")
+    assert values(server, stream) == column(1, 2, 3, 4, 5)
 
 
 # A model

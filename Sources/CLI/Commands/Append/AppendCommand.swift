@@ -178,7 +178,8 @@ struct AppendCommand: ClientCommand {
     var resumed: ResumeFile.State?
     if let resumeFile, let state = try stateToResume(resumeFile, found) {
       let check = ResumeCheck(file: resumeFile, inputs: inputs, options: options)
-      resumed = try resume(state, check, source, sizes: knownSizes, warnings)
+      try resume(state, check, source, sizes: knownSizes, warnings)
+      resumed = state
     }
     let settings = AppendJob.Settings(
       path: shard.map { ClientRequest.path("streams", stream, "shards", String($0), "records") }
@@ -255,19 +256,20 @@ struct AppendCommand: ClientCommand {
   }
 
   /// A checksum of the options that affect the records. It omits the encoding, so that a run can resume with
-  /// `--encoding` after an invalid byte. Newer options count only if they are set, so that the checksums in the resume
-  /// files of earlier releases still match.
+  /// `--encoding` after an invalid byte. Resume files store the checksum, so add a new option to the end of `optional`,
+  /// where it counts only if it is set.
   private var fingerprint: String {
-    let original = [
+    let fixed = [
       inputFormat?.rawValue ?? "", key ?? "", table.separator ?? "", table.header ?? "",
       String(table.skip), table.text ?? "", String(table.decimalComma),
     ]
-    let newer: [String?] = [
+    let optional: [String?] = [
       recordKey, shard.map(String.init), binary ? contentType ?? "" : nil, table.number,
       table.null, table.thousands, table.noQuotes ? "" : nil,
     ]
-    let numbered = newer.enumerated().compactMap { index, value in value.map { "\(index)=\($0)" } }
-    var text = (original + numbered + recordHeader).joined(separator: "\n")
+    let numbered = optional.enumerated().compactMap { index, value in value.map { "\(index)=\($0)" }
+    }
+    var text = (fixed + numbered + recordHeader).joined(separator: "\n")
     return text.withUTF8 { String(CRC32C.checksum(UnsafeRawBufferPointer($0)), radix: 16) }
   }
 
@@ -282,6 +284,13 @@ struct AppendCommand: ClientCommand {
       file.reset()
       return nil
     }
+    guard state.version == ResumeFile.version else {
+      throw CommandError(
+        "cannot resume: the interrupted run saved its progress in format \(state.version), but "
+          + "this program reads only format \(ResumeFile.version)",
+        hint: "Finish that run with the version of millrace that started it. "
+          + ResumeCheck.restartHint)
+    }
     guard state.options == fingerprint else {
       throw CommandError(
         "an earlier run with different options was interrupted after "
@@ -293,15 +302,12 @@ struct AppendCommand: ClientCommand {
 
   /// Verifies the inputs and moves `source` to the position at which the interrupted run stopped.
   private func resume(
-    _ saved: ResumeFile.State, _ check: ResumeCheck, _ source: InputSource, sizes: [Int],
+    _ state: ResumeFile.State, _ check: ResumeCheck, _ source: InputSource, sizes: [Int],
     _ warnings: Warnings
-  ) throws(CommandError) -> ResumeFile.State {
-    let state = try check.verify(saved)
+  ) throws(CommandError) {
+    try check.verify(state)
     let start = state.start
-    guard
-      try source.seek(
-        to: start, bytesBefore: sizes.prefix(start.input).reduce(0, +),
-        typingPerCellThrough: state.isVersion1 ? (state.batchEnds.last ?? start).input : nil)
+    guard try source.seek(to: start, bytesBefore: sizes.prefix(start.input).reduce(0, +))
     else { throw ResumeCheck.changed(source.inputs[min(start.input, sizes.count - 1)].name) }
     Messages.notice("resuming an interrupted run after record \(Readable.number(start.records))")
     // The server remembers a producer for one day.
@@ -309,7 +315,6 @@ struct AppendCommand: ClientCommand {
       warnings.report(
         "that run is too old for deduplication, so the next few records may be duplicated")
     }
-    return state
   }
 
   private func report(_ job: AppendJob) {

@@ -1,5 +1,4 @@
 // Verifies that the inputs still have the content that an interrupted run appended.
-import Glibc
 
 package struct ResumeCheck {
   package static let restartHint =
@@ -21,31 +20,22 @@ package struct ResumeCheck {
 
   /// Reads all text that the run appended or may have appended. The text after it is allowed to differ, so that an
   /// invalid line can be fixed.
-  /// - Returns: The state with checksums of the current version.
-  package func verify(_ state: ResumeFile.State) throws(CommandError) -> ResumeFile.State {
-    var positions = [state.start] + state.batchEnds
+  package func verify(_ state: ResumeFile.State) throws(CommandError) {
+    let positions = [state.start] + state.batchEnds
     let last = positions[positions.count - 1]
     for (index, input) in inputs.enumerated().prefix(last.input + 1) {
       let text = try InputText(input, options, Warnings(isSilent: true))
-      for slot in positions.indices where positions[slot].input == index {
-        try advance(text, to: positions[slot].offset)
-        let checksum = state.isVersion1 ? text.recentChecksum : text.checksum
-        guard text.offset == positions[slot].offset, checksum == positions[slot].checksum else {
+      for position in positions where position.input == index {
+        try advance(text, to: position.offset)
+        guard text.offset == position.offset, text.checksum == position.checksum else {
           throw Self.changed(text.name)
         }
-        positions[slot].checksum = text.checksum
       }
       guard index < last.input else { break }
       try advance(text, to: .max)
       let end = FilePosition(input: index, offset: text.offset, checksum: text.checksum)
-      guard state.isVersion1 ? !isModified(text) : file.matchesEnd(end) else {
-        throw Self.changed(text.name)
-      }
-      if state.isVersion1 { file.saveEnd(end) }
+      guard file.matchesEnd(end) else { throw Self.changed(text.name) }
     }
-    var verified = state
-    (verified.start, verified.batchEnds) = (positions[0], Array(positions.dropFirst()))
-    return verified
   }
 
   /// Stops early at the end of the input.
@@ -55,12 +45,5 @@ package struct ResumeCheck {
       if text.isEmpty { _ = try text.fill() }
       text.consume(min(text.window.count, offset - text.offset), lines: 0)
     }
-  }
-
-  /// Version 1 has no checksum of a completed input, so its modification time is the only evidence.
-  private func isModified(_ text: InputText) -> Bool {
-    var status = stat()
-    return fstat(text.source?.descriptor ?? -1, &status) != 0
-      || status.st_mtim.tv_sec > file.savedAt
   }
 }

@@ -19,10 +19,11 @@ package final class ResumeFile {
     package var start: FilePosition
     /// The ends of the batches that may be appended. The server deduplicates them only if they are resent unchanged.
     package var batchEnds: [FilePosition]
-    /// Version 1 has no lines for completed inputs, and its checksums cover only the last 256 bytes.
-    package var isVersion1 = false
+    /// The format in which the state was saved. Only a run in `ResumeFile.version` can be resumed.
+    package var version = ResumeFile.version
   }
 
+  package static let version: Int64 = 2
   private static let pageBytes = 4096
   private static let lineBytes = 32
   /// The types of further columns do not fit in the page, so a resumed run samples them again.
@@ -128,7 +129,8 @@ package final class ResumeFile {
   func save(_ state: State) {
     let types = state.start.columnTypes.prefix(Self.columnTypesMax).map(\.rawValue)
     let document: JSONValue = [
-      "version": 2, "incarnation": .string(state.incarnation), "options": .string(state.options),
+      "version": .integer(Self.version), "incarnation": .string(state.incarnation),
+      "options": .string(state.options),
       "producer": .string(state.producer), "sequence": .integer(Int64(state.sequence)),
       "start": state.start.json, "ends": .array(state.batchEnds.map(\.json)),
       "types": .string(String(types)),
@@ -180,7 +182,7 @@ package final class ResumeFile {
 
 extension ResumeFile.State {
   fileprivate init?(_ document: JSONValue) {
-    guard let version = document["version"]?.asInteger, version == 1 || version == 2,
+    guard let version = document["version"]?.asInteger,
       let incarnation = document["incarnation"]?.asString,
       let options = document["options"]?.asString, let producer = document["producer"]?.asString,
       let sequence = document["sequence"]?.asInteger,
@@ -190,7 +192,7 @@ extension ResumeFile.State {
     start.columnTypes = (document["types"]?.asString ?? "").compactMap(ColumnType.init)
     self.init(
       incarnation: incarnation, options: options, producer: producer, sequence: Int(sequence),
-      start: start, batchEnds: ends.compactMap(\.self), isVersion1: version == 1)
+      start: start, batchEnds: ends.compactMap(\.self), version: version)
   }
 }
 

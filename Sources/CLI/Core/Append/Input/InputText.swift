@@ -10,8 +10,6 @@ package final class InputText {
 
   /// The size limit of one record, row or line.
   static let windowBytesMax = 64 << 20
-  /// How much consumed text stays in the buffer for `recentChecksum`.
-  private static let recentBytes = 256
   /// Text this long without a line feed is assumed to use carriage returns as line breaks, if it has any.
   private static let lineFeedSearchBytes = 256 << 10
 
@@ -98,11 +96,10 @@ package final class InputText {
   }
 
   private func append(_ bytes: [UInt8]) {
-    if buffer.count - end < bytes.count, start > Self.recentBytes {
+    if buffer.count - end < bytes.count, start > 0 {
       _ = checksum
-      let dropped = start - Self.recentBytes
-      buffer.copyMemory(from: UnsafeRawBufferPointer(rebasing: buffer[dropped..<end]))
-      (checksummed, start, end) = (Self.recentBytes, Self.recentBytes, end - dropped)
+      buffer.copyMemory(from: window)
+      (checksummed, start, end) = (0, 0, end - start)
     }
     if buffer.count - end < bytes.count {
       let larger = UnsafeMutableRawBufferPointer.allocate(
@@ -189,7 +186,7 @@ package final class InputText {
         + "text, use --binary")
   }
 
-  // MARK: Checksums
+  // MARK: Checksum
 
   /// The CRC32C of all consumed text.
   var checksum: UInt32 {
@@ -197,11 +194,5 @@ package final class InputText {
       UnsafeRawBufferPointer(rebasing: buffer[checksummed..<start]), continuing: runningChecksum)
     checksummed = start
     return runningChecksum
-  }
-
-  /// The CRC32C of the last 256 consumed bytes, which version 1 of the resume file stores.
-  var recentChecksum: UInt32 {
-    CRC32C.checksum(
-      UnsafeRawBufferPointer(rebasing: buffer[max(0, start - Self.recentBytes)..<start]))
   }
 }

@@ -73,8 +73,6 @@ package final class InputSource {
   private let warnings: Warnings
   private var reader: (any RecordReader)?
   private var bytesOfEarlierInputs = 0
-  /// Inputs up to this index continue a run of a release that chose a type for each cell.
-  private var lastInputTypedPerCell = -1
   /// Whether each column of the previous table held numbers.
   private var previousColumns: [String: Bool] = [:]
 
@@ -128,12 +126,9 @@ package final class InputSource {
 
   /// Advances a new source to `target`, by parsing and discarding the earlier records of that input.
   /// - Returns: False if no record ends at `target`.
-  package func seek(
-    to target: FilePosition, bytesBefore: Int, typingPerCellThrough lastInput: Int?
-  ) throws(CommandError) -> Bool {
+  package func seek(to target: FilePosition, bytesBefore: Int) throws(CommandError) -> Bool {
     position = FilePosition(input: target.input, columnTypes: target.columnTypes)
     bytesOfEarlierInputs = bytesBefore
-    lastInputTypedPerCell = lastInput ?? -1
     var discarded = ByteBuffer()
     while position.offset < target.offset {
       if let signal = Interruption.signal { throw .interrupted(by: signal) }
@@ -164,7 +159,6 @@ package final class InputSource {
     case .csv, .tsv:
       var table = options.table
       if format == .tsv { table.separator = table.separator ?? .tab }
-      table.isTypedPerCell = position.input <= lastInputTypedPerCell
       return TableReader(table, resumedTypes: position.columnTypes)
     }
   }

@@ -10,7 +10,7 @@ package enum ColumnType: Character {
   case number = "n"
   /// Numbers, in a column where the dot is known to be a decimal point.
   case fractional = "f"
-  /// Each cell gets its own type. A run that an earlier release started must resend identical batches.
+  /// Each cell gets its own type. Only a resume file can select this, and never a sample.
   case perCell = "c"
 
   /// Whether a cell of this kind is written as a number.

@@ -15,8 +15,6 @@ package struct TableOptions {
   var nullValues: [[UInt8]] = []
   var hasDecimalComma = false
   var thousands: UInt8?
-  /// See `ColumnType.perCell`.
-  var isTypedPerCell = false
 }
 
 /// Buffers a sample from the start of the input, which decides the separator, the header and the column types.
@@ -173,8 +171,6 @@ package final class TableReader: RecordReader {
         columns[index].type = .string
       } else if isNumber || options.numberColumns.contains("*") {
         columns[index].type = .fractional
-      } else if options.isTypedPerCell {
-        columns[index].type = .perCell
       } else if index < initialTypes.count {
         columns[index].type = initialTypes[index]
       } else {
@@ -204,14 +200,14 @@ package final class TableReader: RecordReader {
 
   /// Concatenated exports repeat their header.
   private func isRepeatedHeader(_ bytes: UnsafeRawBufferPointer) -> Bool {
-    columns.count > 1 && !options.isTypedPerCell
+    columns.count > 1
       && scanner.cells.elementsEqual(headerCells) {
         $0.range.count == $1.count && bytes[$0.range].elementsEqual($1)
       }
   }
 
   private func isComment(_ bytes: UnsafeRawBufferPointer) -> Bool {
-    scanner.cells.count == 1 && columns.count > 1 && !options.isTypedPerCell
+    scanner.cells.count == 1 && columns.count > 1
       && bytes[scanner.cells[0].range].starts(with: "# ".utf8)
   }
 
