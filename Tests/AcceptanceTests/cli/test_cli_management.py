@@ -12,6 +12,7 @@ import pytest
 
 from support.cli import Cli
 from support.offline import loopback_only
+from support.polling import until
 from support.receiver import Receiver
 from support.server import Server
 
@@ -39,9 +40,12 @@ def test_lists_and_status_show_size_lag_and_health(fresh, tmp_path):
         assert "failed" in failed.output and "500" in failed.error
         hook, idle = cli.run("subscriptions", "ls").output.splitlines()[1:]
         assert "consecutive failure" in hook and idle.split()[-3:] == ["5", "no", "consumers"]
-        assert "! subscription hook: failing" in cli.run("status").output
+        until(lambda: "! subscription hook: " in cli.run("status").output)
+        assert "millrace problems" in cli.run("status").output
         status = json.loads(cli.run("status", "--json").output)
     assert (status["ready"], status["streams"], status["records"], status["lag"]) == (True, 10, "55", "6")
+    [problem] = status["problems"]
+    assert problem.startswith("subscription hook: ") and "webhook endpoint" in problem
     server.kill()
     cli.run("status", code=2)
 

@@ -7,8 +7,8 @@ struct StatusCommand: ClientCommand {
     commandName: "status", abstract: "Summarize a server's health, streams and subscriptions.",
     discussion: """
       The totals cover the resources that your token can access. The command exits with 1 if the \
-      server cannot accept appends. Failing subscriptions and connectors are listed, but do not \
-      change the exit code. For the nodes of a cluster, see `millrace cluster status`.
+      server cannot accept appends. Other problems, such as failing subscriptions, are listed but do \
+      not change the exit code. For the nodes of a cluster, see `millrace cluster status`.
 
       \(ExitCodes.help)
       """, aliases: ["info"])
@@ -18,15 +18,20 @@ struct StatusCommand: ClientCommand {
 
   func execute() throws(CommandError) {
     let client = Client(try serverOptions.server())
-    var (isReady, problems) = try readiness(client)
-    func list(_ path: String) throws(CommandError) -> [JSONValue]? {
+    let (isReady, warnings) = try readiness(client)
+    /// Returns nil if the token lacks the scope, or if the server has already explained that it is not ready.
+    func ifAvailable<Value>(_ fetch: () throws(CommandError) -> Value) throws(CommandError)
+      -> Value?
+    {
       do throws(CommandError) {
-        return try client.list("/v1/" + path)
+        return try fetch()
       } catch {
-        // The token lacks the scope for this list, or the server has already explained that it is not ready.
         guard error.problem?.status == 403 || (!isReady && error.signal == nil) else { throw error }
         return nil
       }
+    }
+    func list(_ path: String) throws(CommandError) -> [JSONValue]? {
+      try ifAvailable { () throws(CommandError) in try client.list("/v1/" + path) }
     }
     var statistics = Statistics(client)
     let streams = try list("streams").map { items throws(CommandError) in
@@ -36,19 +41,11 @@ struct StatusCommand: ClientCommand {
       try statistics.addHealth(to: items)
     }
     let (connectors, nodes) = (try list("connectors"), try list("cluster/nodes"))
-    func report(_ kind: String, _ item: JSONValue, _ text: String?) {
-      problems.append("\(kind) \((item["name"] ?? item["id"])?.displayText ?? ""): \(text ?? "")")
-    }
-    for item in subscriptions ?? [] where item["problem"] == true {
-      report("subscription", item, item["health"]?.displayText)
-    }
-    for item in connectors ?? [] where item["state"] == "failed" || item["state"] == "backoff" {
-      report("connector", item, (item.at("last_error.message") ?? item["state"])?.displayText)
-    }
-    for item in nodes ?? [] where item["status"] == "dead" || item["status"] == "suspect" {
-      report("node", item, item["status"]?.displayText)
-    }
-    if problems.isEmpty, let listed = listedProblems(client) { problems.append(listed) }
+    let listing =
+      try ifAvailable { () throws(CommandError) in
+        try client.json(ClientRequest("GET", ClientRequest.path("problems")))
+      } ?? .null
+    let problems = Self.problems(in: listing, readinessWarnings: warnings)
     let versions = Set((nodes ?? []).compactMap { $0["version"]?.asString }).sorted()
     let summary: JSONObject = [
       "url": .string(client.server.url), "ready": .bool(isReady),
@@ -62,7 +59,11 @@ struct StatusCommand: ClientCommand {
       Terminal.output.write(json: Array(JSONValue.object(summary).text().utf8))
     } else {
       write(summary, problems)
+      if listing["items"]?.asArray?.isEmpty == false {
+        Terminal.output.write("For the next steps, run: millrace problems\n")
+      }
     }
+    if let warning = MissingNodesWarning.warning(listing) { Messages.warning(warning) }
     if let warning = statistics.warning { Messages.warning(warning) }
     if !isReady { throw CommandError("the server is not ready") }
   }
@@ -77,13 +78,19 @@ struct StatusCommand: ClientCommand {
     }
   }
 
-  /// Summarizes the server's own list, which has more kinds of problems. Older servers have no such list.
-  private func listedProblems(_ client: Client) -> String? {
-    let request = ClientRequest("GET", ClientRequest.path("problems"))
-    guard let listing = try? client.json(request, retryPolicy: RetryPolicy(.zero)),
-      let total = listing["total"]?.asInteger, total > 0
-    else { return nil }
-    return "the server lists \(Readable.count(Int(total), "problem")); run: millrace problems"
+  /// One line for each problem of a `/v1/problems` response. The warnings of `/readyz` come first unless the response
+  /// has them too, because it omits the problems of nodes for a token without a monitoring scope.
+  private static func problems(in listing: JSONValue, readinessWarnings: [String]) -> [String] {
+    let listed = (listing["items"]?.asArray ?? []).map { problem in
+      func field(_ path: String) -> String { problem.at(path)?.displayText ?? "" }
+      return "\(field("resource.type")) \(field("resource.name")): \(field("message"))"
+    }
+    let unlisted = readinessWarnings.filter { warning in
+      !listed.contains { $0.lowercased().contains(warning.lowercased()) }
+    }
+    let omitted = Int(listing["total"]?.asInteger ?? 0) - listed.count
+    return unlisted + listed
+      + (omitted > 0 ? ["and \(Readable.count(omitted, "more problem"))"] : [])
   }
 
   private static func count(_ items: [JSONValue]?) -> JSONValue {
