@@ -4,9 +4,8 @@ import Wire
 
 public struct ClusterClientOptions: ParsableArguments {
   @OptionGroup(title: "Server (any node of the cluster)") var serverOptions: ServerOptions
-  // The names that these commands had for --client-cert and --client-key.
-  @Option(help: .hidden) var cert: String?
-  @Option(help: .hidden) var key: String?
+  @Option(help: ArgumentHelp("Same as --client-cert.", valueName: "PATH")) var cert: String?
+  @Option(help: ArgumentHelp("Same as --client-key.", valueName: "PATH")) var key: String?
 
   public init() {}
 
@@ -30,14 +29,8 @@ public struct ClusterClient {
 
   public func cluster() throws -> JSONValue {
     try reporting { () throws(CommandError) in
-      let path = ClientRequest.path("cluster")
-      do throws(CommandError) {
-        return try client.json(ClientRequest("GET", path, query: [("unreadable", "true")]))
-      } catch {
-        // An earlier release rejects the parameter.
-        guard error.problem?.status == 400 else { throw error }
-        return try client.json(ClientRequest("GET", path))
-      }
+      try client.json(
+        ClientRequest("GET", ClientRequest.path("cluster"), query: [("unreadable", "true")]))
     }
   }
 

@@ -96,23 +96,15 @@ def test_a_rejected_append_stops_the_run_and_deletes_the_stream(
     assert not streams(server, f"{name}.")
 
 
-def test_expiry_is_set_only_if_the_server_already_uses_it(fresh: Fresh, tmp_path: pathlib.Path) -> None:
-    server = fresh().start()
-
-    def left_by_a_killed_run(prefix: str) -> dict[str, Any]:
-        with Cli(tmp_path, server).start("bench", "--prefix", prefix, "--duration", "30m", "--rate", 1) as process:
-            try:
-                assert poll(lambda: streams(server, prefix))
-            finally:
-                process.kill()
-                process.wait(PATIENCE)
-        return streams(server, prefix)[0]
-
-    first = left_by_a_killed_run("first.")
-    assert first.get("idle_ttl") is None and first["retention"]["age"] == "2h"
-    assert "lifecycle" not in server.get("/v1/cluster").json["features"]
-    server.create("job", {"idle_ttl": "1d"})
-    assert left_by_a_killed_run("second.")["idle_ttl"] == "2h"
+def test_the_stream_of_a_killed_run_expires(server: Server, tmp_path: pathlib.Path, name: str) -> None:
+    with Cli(tmp_path, server).start("bench", "--prefix", f"{name}.", "--duration", "30m", "--rate", 1) as process:
+        try:
+            assert poll(lambda: streams(server, f"{name}."))
+        finally:
+            process.kill()
+            process.wait(PATIENCE)
+    [stream] = streams(server, f"{name}.")
+    assert (stream["idle_ttl"], stream["retention"]["age"]) == ("2h", "2h")
 
 
 def test_the_scopes_of_a_token_select_the_prefix(fresh: Fresh, tmp_path: pathlib.Path) -> None:
@@ -148,9 +140,7 @@ def test_failed_requests_and_missing_records_fail_the_run(server: Server, tmp_pa
     # One append is throttled, one has an unknown outcome, and one is acknowledged but lost.
     statuses = iter([429, 502, 200])
 
-    def intercept(method: str, path: str, forward: Callable[[], Answer]) -> tuple[int, bytes]:
-        if path == "/v1/whoami":  # Older servers lack this route.
-            return 404, b""
+    def intercept(method: str, _: str, forward: Callable[[], Answer]) -> tuple[int, bytes]:
         if method == "POST" and (status := next(statuses, None)):
             return status, b""
         response = forward()

@@ -4,20 +4,18 @@ import base64
 import concurrent.futures
 import contextlib
 import http.client
-import http.server
 import json
 import random
 import re
 import socket
 import struct
-import threading
 import urllib.parse
 
 import pytest
 
 from support.cli import Cli
 from support.every_node import EveryNode
-from support.server import LONG, PATIENCE, EventReader, Server, drawn_seed
+from support.server import LONG, EventReader, Server, drawn_seed
 from support.tokens import bearer
 
 NDJSON = {"Accept": "application/x-ndjson"}
@@ -414,20 +412,3 @@ def test_the_command_line_filters_and_reports_on_standard_error(server, stream, 
     for command in ("read", "tail"):
         done = cli.run(command, stream, "--where", "'é' > > 1", code=1)
         assert "--where: " in done.error and "\n  'é' > > 1\n        ^\n" in done.error, done
-
-
-def test_the_command_line_names_an_older_server(tmp_path):
-    class OlderServer(http.server.BaseHTTPRequestHandler):
-        timeout = PATIENCE
-
-        def do_GET(self):
-            self.send_response(400)
-            self.end_headers()
-            self.wfile.write(b'{"code":"unknown_field","parameter":"where","detail":"Unknown query parameter."}')
-
-    with http.server.HTTPServer(("127.0.0.1", 0), OlderServer) as older:
-        threading.Thread(target=older.serve_forever, args=[0.05], daemon=True).start()
-        cli = Cli(tmp_path, MILLRACE_URL=f"http://127.0.0.1:{older.server_port}")
-        done = cli.run("tail", "orders", "--from", "earliest", "--where", "n > 1", code=1)
-        older.shutdown()
-    assert "does not support SQL filters" in done.error

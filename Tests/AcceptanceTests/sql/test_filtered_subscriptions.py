@@ -1,14 +1,12 @@
 """`where` and `select` on subscriptions, webhooks and sink connectors."""
 
 import contextlib
-import http.server
 import json
 import os
 import pathlib
 import random
 import resource
 import signal
-import threading
 
 import pytest
 
@@ -425,25 +423,6 @@ def test_the_command_line_sets_filters(server, stream, name, tmp_path):
     shown = server.get(f"/v1/subscriptions/{name}").json
     assert (shown["where"], "select" in shown) == ("n = 1", False)
     assert "--where" in cli.run("subscriptions", "create", "x", "--stream", stream, "--where", "n >", code=1).error
-
-
-def test_the_command_line_explains_that_an_older_server_has_no_filters(tmp_path):
-    class OlderServer(http.server.BaseHTTPRequestHandler):
-        def do_PUT(self):
-            self.rfile.read(int(self.headers["Content-Length"]))
-            body = json.dumps({"code": "unknown_field", "pointer": "/where", "detail": "Unknown field."}).encode()
-            self.send_response(400)
-            self.send_header("Content-Type", "application/problem+json")
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-    with http.server.HTTPServer(("127.0.0.1", 0), OlderServer) as older:
-        threading.Thread(target=older.handle_request, daemon=True).start()
-        done = Cli(tmp_path).run(
-            "subscriptions", "create", "s", "--stream", "in", "--where", "n > 1",
-            "--url", f"http://127.0.0.1:{older.server_port}", code=1)
-    assert "--where: this server does not support SQL filters" in done.error
 
 
 def test_a_filtered_webhook_works_through_any_node_and_survives_a_failover():

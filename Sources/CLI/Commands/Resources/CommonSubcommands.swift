@@ -69,7 +69,7 @@ enum StreamKind: ResourceKind {
     return try statistics.addSizes(to: [resource])[0]
   }
 
-  /// Returns nothing if the stream is missing, or if the server is too old to list its users.
+  /// Returns nothing if the stream is missing, or if the server rejects the request.
   private static func users(of name: String, _ client: Client) throws(CommandError) -> [JSONValue] {
     do throws(CommandError) {
       return try client.list(ClientRequest.path("streams", name, "resources"))
@@ -172,8 +172,6 @@ struct ShowCommand<K: ResourceKind>: ClientCommand {
           ["message", "next_step"].compactMap { problem[$0]?.asString }.joined(separator: " "))
       }
     } catch {
-      // An older server has no list of problems.
-      if error.problem?.status == 404 { return }
       Messages.warning("cannot check for problems; run `millrace problems`")
     }
   }

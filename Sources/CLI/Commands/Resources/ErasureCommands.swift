@@ -110,7 +110,6 @@ struct StreamsErase: ClientCommand {
     -> JSONValue
   {
     var body: JSONObject = ["keys": .array(keys.map(JSONValue.string))]
-    // An earlier server rejects the field.
     if cascade { body["cascade"] = true }
     var request = ClientRequest(
       "POST", ClientRequest.path("streams", name + ":erase"), json: .object(body),

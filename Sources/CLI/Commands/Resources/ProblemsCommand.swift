@@ -28,7 +28,7 @@ struct ProblemsCommand: ClientCommand {
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
-    let document = try fetch()
+    let document = try response.client().json(ClientRequest("GET", ClientRequest.path("problems")))
     let all = document["items"]?.asArray ?? []
     let items = critical ? all.filter { $0["severity"] == "critical" } : all
     if let dismiss {
@@ -96,16 +96,6 @@ struct ProblemsCommand: ClientCommand {
     }
   }
 
-  private func fetch() throws(CommandError) -> JSONValue {
-    do throws(CommandError) {
-      return try response.client().json(ClientRequest("GET", ClientRequest.path("problems")))
-    } catch {
-      guard error.problem?.status == 404 else { throw error }
-      throw CommandError(
-        "the server is too old to list problems", hint: "Upgrade it, or run: millrace status")
-    }
-  }
-
   private static func text(_ problem: JSONValue) -> String {
     let output = Terminal.output
     func field(_ path: String) -> String {
@@ -122,12 +112,7 @@ enum MissingNodesWarning {
   /// Describes the `missing_nodes` of a response, or returns nil if there are none.
   static func warning(_ document: JSONValue) -> String? {
     let nodes = (document["missing_nodes"]?.asArray ?? []).map { entry in
-      let state =
-        switch entry["reason"]?.asString {
-        case "unsupported": "runs an older version"
-        case "not_ready": "is not ready"
-        default: "is unreachable"
-        }
+      let state = entry["reason"] == "not_ready" ? "is not ready" : "is unreachable"
       return (entry["node"]?.asString.map { "node \($0)" } ?? "a node") + " " + state
     }
     return nodes.isEmpty ? nil : "the result is partial: " + nodes.joined(separator: ", ")

@@ -85,8 +85,7 @@ struct ContinuousCreation: ParsableArguments {
     do throws(CommandError) {
       try response.show(request)
     } catch {
-      guard error.problem?.code == "not_found" else { throw error.pointing(into: ["sql": sql]) }
-      throw CommandError("the server does not support \(K.collection)", hint: "Upgrade the server.")
+      throw error.pointing(into: ["sql": sql])
     }
   }
 }

@@ -48,34 +48,17 @@ struct StreamsList: ClientCommand {
     ]
   }
 
-  func validate() throws {
-    if let limit, limit < 1 { throw ValidationError("--limit must be at least 1, not \(limit).") }
-  }
-
-  func execute() throws(CommandError) {
-    guard isPlain else { return try listFound() }
-    do throws(CommandError) {
-      return try listFound()
-    } catch {
-      guard error.problem?.code == "unknown_field" else { throw error }
-    }
-    // A server without statistics in its lists needs a request for each stream.
-    try response.list(
-      ClientRequest.path("streams"), query: [("prefix", prefix)],
-      Self.columns + [
-        Column(">RECORDS", "records"),
-        Column(">SIZE") { $0["bytes"]?.asCount.map(Readable.bytes) ?? "" },
-      ], none: Self.noStreams
-    ) { statistics, streams throws(CommandError) in try statistics.addSizes(to: streams) }
-  }
-
   private static let noStreams =
     "There are no streams. Create one with: millrace streams create NAME"
 
   private var isPlain: Bool { search == nil && !stats && sort == nil && !reverse && limit == nil }
   private var isSortedByStats: Bool { sort != nil && sort != .name }
 
-  private func listFound() throws(CommandError) {
+  func validate() throws {
+    if let limit, limit < 1 { throw ValidationError("--limit must be at least 1, not \(limit).") }
+  }
+
+  func execute() throws(CommandError) {
     let (items, lastPage, warning) = try fetch()
     if response.json {
       let page = lastPage.merging(adding: ["items": .array(items), "next_page_token": .null])

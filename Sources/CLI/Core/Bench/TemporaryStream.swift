@@ -2,26 +2,19 @@
 import Wire
 
 package final class TemporaryStream {
-  /// How long the records of a killed run outlast the planned phases.
+  /// How long the stream and records of a killed run outlast the planned phases.
   private static let leftoverTime = Duration.seconds(3600)
 
   package let name: String
   private let client: Client
-  /// Empty if the server is too old to report them.
-  private let scopes: [String]
   /// Whether a request to create the stream may have succeeded.
   private var mayExist = false
 
   /// Chooses a name that the token can use. Creates nothing yet.
   package init(_ client: Client, prefix: String?) throws(CommandError) {
     self.client = client
-    do throws(CommandError) {
-      let caller = try client.json(ClientRequest("GET", ClientRequest.path("whoami")))
-      scopes = caller["scopes"]?.asArray?.compactMap(\.asString) ?? []
-    } catch {
-      guard let status = error.problem?.status, status == 403 || status == 404 else { throw error }
-      scopes = []
-    }
+    let caller = try client.json(ClientRequest("GET", ClientRequest.path("whoami")))
+    let scopes = caller["scopes"]?.asArray?.compactMap(\.asString) ?? []
     name = Self.randomName(prefix: prefix ?? Self.permittedPrefix(scopes))
   }
 
@@ -44,19 +37,15 @@ package final class TemporaryStream {
     } ?? base
   }
 
-  /// Keeps an append that arrives after the deletion from recreating the stream. Older servers have neither the scope
-  /// nor the parameter.
-  var appendQuery: [(name: String, value: String)] {
-    scopes.contains { $0.hasPrefix("streams:create:") } ? [("create", "false")] : []
-  }
+  /// Keeps an append that arrives after the deletion from recreating the stream.
+  var appendQuery: [(name: String, value: String)] { [("create", "false")] }
 
   package func create(for workload: Workload) throws(CommandError) {
     let lifetime = JSONValue.string(DurationText.format(workload.duration * 2 + Self.leftoverTime))
-    var settings: JSONObject = [
+    let settings: JSONObject = [
       "shards": .integer(Int64(workload.shards)), "retention": ["age": lifetime],
-      "labels": ["created-by": "millrace-bench"],
+      "idle_ttl": lifetime, "labels": ["created-by": "millrace-bench"],
     ]
-    if try serverUsesLifecycle() { settings["idle_ttl"] = lifetime }
     // Signals wait for the response, so that the deletion cannot overtake this request.
     client.isShuttingDown = true
     defer { client.isShuttingDown = false }
@@ -74,14 +63,6 @@ package final class TemporaryStream {
   package func checkReadAccess() throws(CommandError) {
     _ = try client.send(
       ClientRequest("GET", ClientRequest.path("streams", name, "shards", "0", "records")))
-  }
-
-  /// Expiry enables the gated feature `lifecycle`, which prevents a rollback and is permanent in a cluster. A benchmark
-  /// must not cause that, so it sets an expiry only if it can see that the feature is already in use.
-  private func serverUsesLifecycle() throws(CommandError) -> Bool {
-    guard scopes.contains("admin") || scopes.contains("cluster:admin") else { return false }
-    let cluster = try client.json(ClientRequest("GET", ClientRequest.path("cluster")))
-    return cluster["features"]?.asArray?.contains("lifecycle") ?? false
   }
 
   /// Deletes the stream, even after a signal. Returns an error if the stream may remain.

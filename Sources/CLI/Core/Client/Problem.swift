@@ -85,11 +85,6 @@ package struct ServerProblem: Sendable {
         "The \(kind) \"\(text(kind))\" does not exist.",
         "Run `millrace \(command) list` to see what exists."
       )
-    case "unknown_field" where field == "/where" || field == "/select":
-      return (
-        "--\(field.dropFirst()): this server does not support SQL filters.",
-        "Nothing was changed. Upgrade the server."
-      )
     case "connector_type_not_found":
       return (
         "The connector type \"\(text("connector_type"))\" is not registered on this server.",

@@ -242,12 +242,6 @@ package final class PageFetcher {
       source.start = ("from", "earliest")
       source.state = .due(.zero)
       return
-    case "unknown_field":
-      guard let name = problem?.document["parameter"]?.asString, ["where", "select"].contains(name)
-      else { break }
-      throw CommandError(
-        "--\(name): the server at \(client.server.url) does not support SQL filters",
-        hint: "Upgrade the server, or filter with --key or --grep.")
     default: break
     }
     // If the server has never responded, a wrong URL is more likely than a restart.

@@ -38,11 +38,7 @@ package struct StatementClient {
       _ = try client.send(request, receive: events.receive)
       try events.finish(client.server)
     } catch {
-      guard error.problem?.code == "not_found" else {
-        throw error.pointing(into: ["sql": statement])
-      }
-      throw CommandError(
-        "the server at \(client.server.url) does not support SQL", hint: "Upgrade the server.")
+      throw error.pointing(into: ["sql": statement])
     }
   }
 }
