@@ -25,6 +25,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
+          # A test reads the last release's manual from the history.
           fetch-depth: 0
           persist-credentials: false
       - name: Trust the checkout, which belongs to the runner's user

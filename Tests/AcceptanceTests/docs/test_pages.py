@@ -21,6 +21,7 @@ import re
 import pytest
 
 from page_runner import TIERING, TUTORIAL, TYPESCRIPT, blocks, reader_environment, run_page
+from page_setups import marks
 from support.server import BINARY, ROOT
 
 # What a page makes, or what it listens on: one page's alone.
@@ -37,12 +38,8 @@ def pages():
         if path in (TUTORIAL, TIERING, TYPESCRIPT):
             continue  # each has a test of its own
         if marked := [block for block in blocks(path.read_text(encoding="utf-8")) if block.is_run]:
-            # Connectors that others wrote take minutes to install.
-            foreign = any("$ROOT/.connectors/" in block.code for block in marked)
-            tools = ["rebar3"] if path.name == "erlang.md" else []
             yield pytest.param(
-                marked, 2 if path in FOR_USERS else 1, id=str(path.relative_to(ROOT)),
-                marks=[pytest.mark.long] if foreign else [pytest.mark.tools(*tools)] if tools else [])
+                marked, 2 if path in FOR_USERS else 1, id=str(path.relative_to(ROOT)), marks=marks(path, marked))
 
 
 @pytest.mark.parametrize("found, times", pages())

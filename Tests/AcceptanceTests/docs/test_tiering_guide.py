@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from page_runner import TIERING, blocks, reader_environment, replaced, run_page
+from page_runner import TIERING, blocks, replaced, run_page
+from page_setups import bucket_environment, bucket_names
 from support.backups import take as take_backup
 from support.bucket_restore import TIERED, flags, lose, values, wait_until_cold
-from support.bucket_service import KEY_ID, REGION, SECRET
 from support.buckets import Bucket
 from support.data_files import data, tool
 from support.monitoring import kinds, problems
@@ -21,20 +21,15 @@ from support.server import BINARY, PATIENCE
 pytestmark = pytest.mark.single
 
 
-def environment_in(directory):
-    environment = {name: value for name, value in reader_environment(directory).items() if not name.startswith("AWS_")}
-    return environment | {"AWS_ACCESS_KEY_ID": KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET, "AWS_REGION": REGION}
-
-
 def follow(heading, bucket, server, **variables):
     """Runs the first block under `heading` in the directory of `server`, which runs the block's `serve` command."""
     address = f"127.0.0.1:{server.port}"
-    names = {"s3://history/shop": bucket.url, "https://s3.example.org": bucket.endpoint, "127.0.0.1:8421": address}
+    names = bucket_names(bucket) | {"127.0.0.1:8421": address}
     page = replaced(TIERING.read_text(encoding="utf-8"), names)
     prelude = f"cd {server.directory}\n" + re.search(r"^export .*\n", page, re.M)[0]
     before, serve, after = re.split(r"^(millrace serve .*)$", blocks(page.split(f"# {heading}")[1])[0].code, flags=re.M)
     (server.directory / "tier.key").symlink_to(bucket.key_file)
-    server.environment = environment_in(server.directory) | {"MILLRACE_LISTEN": address, **variables}
+    server.environment = bucket_environment(server.directory) | {"MILLRACE_LISTEN": address, **variables}
     server.command = lambda: ["bash", "-ec", f"{prelude}{before}exec {serve}"]
     server.start()
     subprocess.run(["bash", "-ec", prelude + after], env=server.environment, check=True, timeout=PATIENCE)
@@ -43,10 +38,10 @@ def follow(heading, bucket, server, **variables):
 
 def test_the_examples_work(tmp_path: Path) -> None:
     with Bucket() as bucket:
-        names = {"s3://history/shop": bucket.url, "https://s3.example.org": bucket.endpoint}
+        names = bucket_names(bucket)
         found = [block for block in blocks(replaced(TIERING.read_text(encoding="utf-8"), names)) if block.is_run]
         assert [bucket.endpoint in block.code for block in found if block.is_server] == [True]
-        assert [fault for _, fault in run_page(found, 2, str(BINARY), environment_in(tmp_path))] == []
+        assert [fault for _, fault in run_page(found, 2, str(BINARY), bucket_environment(tmp_path))] == []
         assert bucket.names("marker")
 
 

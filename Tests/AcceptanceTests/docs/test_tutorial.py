@@ -10,6 +10,7 @@ import urllib.request
 import pytest
 
 from page_runner import TUTORIAL, blocks, reader_environment, run_page
+from page_setups import share_exports
 from support.polling import until
 from support.server import BINARY, PATIENCE
 
@@ -18,11 +19,7 @@ pytestmark = pytest.mark.single
 
 def test_the_tutorial_builds_an_application_that_survives_a_crash(page, tmp_path):
     steps = [block for block in blocks(TUTORIAL.read_text(encoding="utf-8")) if block.is_run]
-    exports = []  # The reader uses one shell, but each block runs in a new one.
-    for step in steps:
-        own = re.findall(r"^export .*\n", step.code, re.M)
-        step.code = "".join(exports) + step.code
-        exports += own
+    exports = share_exports(steps)
 
     def wait_for_table(text):
         cells = "[...document.querySelectorAll('td')].map(cell => cell.textContent).join(' ')"
@@ -50,8 +47,7 @@ def test_the_tutorial_builds_an_application_that_survives_a_crash(page, tmp_path
 
         def shell(command):
             return subprocess.run(
-                ["bash", "-c", "".join(exports) + command], cwd=directory, env=environment, text=True,
-                capture_output=True)
+                ["bash", "-c", exports + command], cwd=directory, env=environment, text=True, capture_output=True)
 
         shell("millrace subscriptions test large-orders").check_returncode()
         shell("""echo '{"item":"cup"}' | millrace append orders""").check_returncode()

@@ -5,15 +5,13 @@ import contextlib
 import hmac
 import pathlib
 import re
-import shlex
-import shutil
 import subprocess
 import time
 
 import pytest
 
-from page_runner import TYPESCRIPT, blocks, reader_environment, run_page
-from support.node import node
+from page_runner import TYPESCRIPT, blocks, run_page
+from page_setups import node_environment, server_first
 from support.server import BINARY, PATIENCE
 
 pytestmark = [pytest.mark.single, pytest.mark.tools("npm", "tsc")]
@@ -37,13 +35,7 @@ def compile_example(directory, server):
 
 
 def test_the_examples_work_in_node_and_in_a_browser(page, tmp_path):
-    environment = reader_environment(tmp_path)
-    environment |= {"npm_config_cache": str(tmp_path / "cache"), "npm_config_offline": "true",
-                    "npm_config_audit": "false", "npm_config_update_notifier": "false"}
-    # Debian's npm and tsc need Debian's Node.js, which can be too old for the client.
-    (tmp_path / "node").symlink_to(node())
-    (tmp_path / "npm").write_text(f'#!/bin/sh\nPATH=${{PATH#*:}} exec {shlex.quote(shutil.which("npm"))} "$@"\n')
-    (tmp_path / "npm").chmod(0o755)
+    environment = node_environment(tmp_path)
 
     def check(server, ports, directory, environment):
         installed = {path.name for path in pathlib.Path(directory, "node_modules/millrace").iterdir()}
@@ -70,9 +62,7 @@ def test_the_examples_work_in_node_and_in_a_browser(page, tmp_path):
             secret = f"whsec_{base64.b64encode(key).decode()}"
             assert page.evaluate(f"receive({request}, '{secret}').then(response => response.status)") == status
 
-    steps = [block for block in blocks(GUIDE) if block.is_run]
-    # The server must be started first, although the reader installs the client before that.
-    steps.sort(key=lambda block: not block.is_server)
+    steps = server_first([block for block in blocks(GUIDE) if block.is_run])
     with contextlib.closing(run_page(steps, 1, str(BINARY), environment, check)) as faults:
         for block, fault in faults:
             pytest.fail(f"line {block.line}: {fault}")
