@@ -138,9 +138,6 @@ def test_appends_with_tokens_keys_and_traces_share_frames_and_are_counted_separa
 def test_a_close_in_a_pipeline_fails_exactly_the_later_appends(server, stream):
     requests = [(JSON | ({"Stream-Closed": "true"} if n == 10 else {}), b"%d" % n) for n in range(20)]
     assert server.append(stream, -1).status == 200
-    # The first close of a server waits for the feature gate, so later requests could overtake it.
-    server.create(f"{stream}-first")
-    assert server.request("POST", f"/v1/streams/{stream}-first:close").status == 200
     responses = pipeline(server, f"/v1/streams/{stream}/records", requests)
     assert [status for status, _, _ in responses] == [200] * 11 + [409] * 9
     assert [record["value"] for record in server.read_all(stream)] == list(range(-1, 11))

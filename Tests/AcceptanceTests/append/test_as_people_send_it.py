@@ -3,11 +3,13 @@
 import base64
 import json
 import socket
+import subprocess
 
 import pytest
 
 from support.receiver import nobody
 from support.responses import problem
+from support.server import PATIENCE
 
 LINES = b'{"n":1}\n{"n":2}\n{"n":3}\n'
 
@@ -277,15 +279,22 @@ def test_named_pages_may_send_what_they_like(fresh):
     assert headers["access-control-allow-origin"] == page and "access-control-allow-credentials" not in headers
 
 
-def test_origin_patterns_match_only_subdomains_and_unsafe_ones_are_ignored_with_a_warning(fresh):
-    ignored = ["https://*.com", "https://a*b.example.net", "https://*.co.uk", "https://*", "https://*.*.example.net",
-               "http://*.0.0.1", "https://*.example.net:*", "https://*example.net", "https://*.example.net."]
+UNSAFE_ORIGINS = [
+    "https://*.com", "https://a*b.example.net", "https://*.co.uk", "https://*", "https://*.*.example.net",
+    "http://*.0.0.1", "https://*.example.net:*", "https://*example.net", "https://*.example.net."]
+
+
+def test_an_unsafe_origin_pattern_stops_the_start(fresh):
+    for pattern in UNSAFE_ORIGINS:
+        command = fresh("--cors-origins", f"https://*.example.com,{pattern}").command()
+        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+        assert done.returncode == 78 and "cors-origins" in done.stderr and f'"{pattern}"' in done.stderr, done
+
+
+def test_origin_patterns_match_only_subdomains(fresh):
     used = ["https://*.Example.com", "http://*.localhost:3000", "https://*.example.org:443", "capacitor://localhost",
             "https://Shop.test:443"]
-    server = fresh("--cors-origins", ",".join(ignored + used)).start()
-    warnings = [line for line in server.log_text().splitlines() if "cors-origins" in line]
-    assert len(warnings) == len(ignored)
-    assert all(f"{entry} is ignored" in line for entry, line in zip(ignored, warnings, strict=True))
+    server = fresh("--cors-origins", ",".join(used)).start()
     server.create("s")
 
     def responses(origin):
@@ -304,6 +313,6 @@ def test_origin_patterns_match_only_subdomains_and_unsafe_ones_are_ignored_with_
                    "https://a.example.com:8443", "https://evil.net/.example.com", "https://a@b.example.com",
                    "https://a..example.com", "https://*.example.com", "http://a.localhost", "http://a.localhost:30000",
                    "ionic://localhost", "capacitor://localhost.evil.net", "https://a.com", "https://a.co.uk",
-                   "https://ab.example.net", *ignored):
+                   "https://ab.example.net", *UNSAFE_ORIGINS):
         for response in responses(origin):
             assert response.status == 403 and "access-control-allow-origin" not in response.headers, origin

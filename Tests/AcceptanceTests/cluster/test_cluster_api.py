@@ -60,9 +60,21 @@ def test_a_single_server_has_no_pools(server):
     done = millrace("cluster", "enable-pools", "--url", f"http://127.0.0.1:{server.port}")
     assert done.returncode == 1 and "Only a cluster has pools" in done.stderr
     cluster = server.get("/v1/cluster").json
-    assert cluster["pools"] is None and "pools" not in cluster["features"]
+    assert cluster["pools"] is None
     rejected = millrace("serve", "--pools-max", "7", "--print-config")
     assert rejected.returncode == 78 and "applies only to a cluster" in rejected.stderr
+
+
+def test_finishing_an_upgrade_changes_nothing_on_a_single_server(server):
+    response = server.request("POST", "/v1/cluster:finish-upgrade")
+    assert response.status == 200, response
+    conforms(response.json, "Cluster")
+    for cluster in response.json, server.get("/v1/cluster").json:
+        assert cluster["format"] == {"version": 2, "latest": 2, "waiting_for": []} and "features" not in cluster
+    done = millrace("cluster", "finish-upgrade", "--url", server.url)
+    assert done.returncode == 0, done
+    lines = server.get("/metrics").body.decode().splitlines()
+    assert {"millrace_store_format_version 2", "millrace_upgrade_waiting_nodes 0"} <= set(lines)
 
 
 def test_status_is_for_people_and_for_scripts(server):

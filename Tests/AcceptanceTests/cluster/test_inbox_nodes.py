@@ -20,7 +20,6 @@ def test_any_node_accepts_and_deduplicates(cluster):
         assert post(node, 0, "old") == 401
     report = get(nodes[2], f"{path}/rejections")
     assert (report["accepted"], report["duplicates"], len(report["items"])) == (12, 24, 3)
-    assert "inboxes" in get(nodes[2], "/v1/cluster")["features"]
     # A stopped node leaves snapshots, and a killed one only its log.
     for end, node in (nodes[0].stop, nodes[0]), (nodes[1].kill, nodes[1]):
         end()

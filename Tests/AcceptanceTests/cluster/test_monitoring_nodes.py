@@ -6,7 +6,6 @@ import subprocess
 import pytest
 
 from asking import get, is_served, is_whole, nodes, until
-from support.earlier_release import BEFORE, earlier_release_has, needs_earlier_release
 from support.monitoring import conforming, kinds, total
 from support.server import BINARY
 
@@ -128,29 +127,3 @@ def test_the_data_of_a_failed_node_is_reported_as_missing(filled):
     finally:
         lost.start()
         filled.wait_ready([lost], 60)
-
-
-@needs_earlier_release
-def test_the_data_of_an_older_node_is_reported_as_missing(make):
-    """If the older release reports statistics, both releases must include each other's instead."""
-    cluster = make()
-    first, older = cluster["n1"], cluster["n3"]
-    older.binary = BEFORE
-    if not earlier_release_has("pools"):
-        first.settings = cluster["n2"].settings = ["--pools", "manual"]
-    cluster.start()
-    until(lambda: is_whole(cluster), "the older node has joined")
-    for name in RECORDS:
-        call(first, "PUT", f"/v1/streams/{name}", {"shards": 4})
-    fill(cluster)
-    paths = ("streams?stats=true", "streams?sort=rate", "subscriptions?stats=true", "problems", "history")
-    if older.call("GET", "/v1/problems")[0] == 200:
-        until(lambda: has_all_records(first) and has_all_backlogs(first) and has_all_backlogs(older), "all statistics")
-        for path in paths:
-            assert get(first, f"/v1/{path}")["missing_nodes"] == get(older, f"/v1/{path}")["missing_nodes"] == [], path
-        return
-    for path in paths:
-        assert {"node": "n3", "reason": "unsupported"} in get(first, f"/v1/{path}")["missing_nodes"], path
-    owned = {item["stream"] for item in get(first, "/v1/cluster/nodes/n3/shards")["items"]}
-    assert owned and not any(item["stats"]["complete"] for item in streams(first)["items"] if item["name"] in owned)
-    assert not any(point["complete"] for point in get(first, "/v1/history")["points"])

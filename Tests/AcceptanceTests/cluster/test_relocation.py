@@ -111,7 +111,7 @@ def test_no_file_of_nats_keeps_erased_bytes_after_appends_and_a_killed_owner(tmp
         until(lambda: not copies(cluster), "the copies are deleted with their streams")
     with restored(tmp_path / "backup.tar") as cluster:
         [node] = cluster.nodes
-        assert "relocation" not in send(node, "GET", "/v1/cluster")["features"]
+        assert copies(cluster) == []
         for stream in erasures:
             stream.server = NodeClient(node)
             stream.check()
@@ -127,7 +127,7 @@ def test_only_shards_with_a_match_are_copied_and_only_while_nats_has_space() -> 
         stream = ErasedStream(NodeClient(node), shards=2)
         stream.append("bob", shard=1)
         stream.wait_done(stream.erase("nobody"))
-        assert "relocation" not in send(node, "GET", "/v1/cluster")["features"]
+        assert copies(cluster) == []
         for _ in range(10):
             stream.append("ada", "bob", size=200_000)
         erasure = stream.erase("ada")

@@ -299,7 +299,11 @@ def erase(operator):
 
 
 def upgrade(operator):
-    operator.store.upgrade()
+    store = operator.store
+    store.upgrade()
+    wait_until(
+        lambda: store.admin.get("/v1/cluster")["format"], "the migration of the store",
+        accept=lambda state: state["version"] == state["latest"])
 
 
 ANYWHERE = (back_up, restore_to_directory, rehearse, take_over, start_old_machine, recover_uploads, erase)

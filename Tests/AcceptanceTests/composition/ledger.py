@@ -6,7 +6,6 @@ import json
 import re
 
 from support.erased_stream import file_contents
-from support.server import BINARY
 from support.tiered import COLD
 
 from .client import wait_until
@@ -42,12 +41,10 @@ class Ledger(Resource):
     def create(self):
         self.incarnation = self.tenant.create("PUT", self.path, {"tier": COLD}).json["incarnation"]
         self.exists = True
-        self.has_copies = self.graph.deployment.binary == BINARY  # An earlier release has no cascade.
-        if self.has_copies:
-            view = {"sql": f'SELECT count(*) AS n, max(mark) AS mark FROM "{self.name}" GROUP BY _key'}
-            self.tenant.admin.call("PUT", "/v1/views/ledger.counts", view)
-            query = {"sql": f'SELECT mark FROM "{self.name}"', "into": "ledger.copy"}
-            self.tenant.admin.call("PUT", "/v1/queries/ledger.marks", query)
+        view = {"sql": f'SELECT count(*) AS n, max(mark) AS mark FROM "{self.name}" GROUP BY _key'}
+        self.tenant.admin.call("PUT", "/v1/views/ledger.counts", view)
+        query = {"sql": f'SELECT mark FROM "{self.name}"', "into": "ledger.copy"}
+        self.tenant.admin.call("PUT", "/v1/queries/ledger.marks", query)
 
     def append(self, client):
         """Returns the records that were acknowledged."""
@@ -120,7 +117,7 @@ class Ledger(Resource):
             self.keys.append(self.new_key())
         admin = self.tenant.admin
         keys = self.erased - self.erased_here
-        body = {"keys": sorted(keys)} | ({"cascade": True} if self.has_copies else {})
+        body = {"keys": sorted(keys), "cascade": True}
         erasure = admin.call("POST", f"{self.path}:erase", body).json
         self.erased_here = set(self.erased)
         self.check_history()
@@ -128,16 +125,14 @@ class Ledger(Resource):
             lambda: admin.get(f"{self.path}/erasures/{erasure['erasure']['id']}"), "the erasure to finish",
             accept=lambda status: status["state"] == "done")
         assert not {key for key, _ in self.read_bucket()} & self.erased, "The bucket still has erased keys"
-        if self.graph.deployment.binary == BINARY:  # An earlier release leaves the old versions.
-            versions = self.versions_with(self.erased)
-            assert not versions, f"These object versions still have erased keys: {versions}"
-        if self.has_copies:
-            traces = [
-                f"{directory}/{name}" for directory in self.graph.deployment.data_directories
-                for name, data in file_contents(directory) if keys & {key for key, _ in find_marks(data)}]
-            assert not traces, f"These files still have erased keys: {traces}"
-            with self.graph.traffic_lock:
-                self.check_copies()
+        versions = self.versions_with(self.erased)
+        assert not versions, f"These object versions still have erased keys: {versions}"
+        traces = [
+            f"{directory}/{name}" for directory in self.graph.deployment.data_directories
+            for name, data in file_contents(directory) if keys & {key for key, _ in find_marks(data)}]
+        assert not traces, f"These files still have erased keys: {traces}"
+        with self.graph.traffic_lock:
+            self.check_copies()
 
     def check_copies(self):
         """The view and the query's output have lost the erased keys, and nothing else."""

@@ -34,8 +34,7 @@ def build(graph):
         stream = graph.add_stream(tenant, depth=0)
         stream.shards, stream.tier = shards, tier
         graph.add(Appender, stream)
-    if graph.deployment.binary == BINARY:  # An earlier release may lack declared tables.
-        graph.add_tables(graph.rng.choice(graph.streams))
+    graph.add_tables(graph.rng.choice(graph.streams))
     for kind in (Source, Query, View, TableView, LayeredView, Pull, Webhook, Sink):
         graph.add(kind)
     graph.add(graph.rng.choice(PRODUCERS + READERS))
@@ -45,9 +44,8 @@ def build(graph):
 def draw_actions(operator, rng, is_cluster_run):
     """Yields actions from a shuffled deck, so that a run repeats one only if no unused action is possible."""
     if operator.store.binary != BINARY:
-        # The other actions need guarantees that release 0.3.0 does not give.
-        earlier = [actions.erase] + [actions.back_up] * (operator.store.kind == "server")
-        yield from rng.sample(earlier, len(earlier))
+        # The other actions create stores of the current release.
+        yield from rng.sample([actions.erase, actions.back_up], 2)
         yield actions.upgrade
     if not operator.backups:
         yield actions.back_up

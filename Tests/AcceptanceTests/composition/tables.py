@@ -6,8 +6,6 @@ All of them have the columns of `queries.View`, so that any one can read any oth
 import contextlib
 import sqlite3
 
-from support.server import BINARY
-
 from .model import DELETE_MARKER, Reading, describe_difference, describe_missing
 from .queries import AnyView, Continuous
 
@@ -187,13 +185,11 @@ class LayeredView(Layer, AnyView):
            EXCEPT SELECT shard, bucket, records, total FROM {1} WHERE total % 2 = 0""")
 
     def templates(self):
-        """Release 0.3.0 has neither stages nor refreshed views."""
-        return self.STATEMENTS + (self.STAGED + self.REFRESHED) * (self.graph.deployment.binary == BINARY)
+        return self.STATEMENTS + self.STAGED + self.REFRESHED
 
     def statement(self):
         settings = super().statement()
-        if self.graph.deployment.binary == BINARY:
-            settings["refresh"] = "1s" if self.template in self.REFRESHED else None
+        settings["refresh"] = "1s" if self.template in self.REFRESHED else None
         return settings
 
     def settings(self):

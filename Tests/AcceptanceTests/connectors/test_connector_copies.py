@@ -307,25 +307,6 @@ def test_a_mirror_requires_a_key_and_a_stream_of_its_own(server):
 
 
 @pytest.mark.long
-def test_the_new_settings_use_a_gated_feature(server, export, tmp_path):
-    def is_gated():
-        server.kill()
-        output = Cli(tmp_path).run("inspect", server.directory / "data").output
-        server.start()
-        return "connectors-2" in output
-
-    server.create("dead")
-    export(where="n > 0", keep_unmatched=True)
-    assert is_gated()
-    update(server, "copied", keep_unmatched=False, dead_letter={"stream": "dead"})
-    assert is_gated()
-    update(server, "copied", dead_letter=None)
-    assert not is_gated()
-    server.connect("file", "source-scripted", refresh_of(1), streams=[MIRRORED])
-    assert is_gated()
-
-
-@pytest.mark.long
 def test_a_destination_that_confirms_nothing_for_a_minute_is_listed(server, export, tmp_path):
     put(server, (1, 1))
     export().expect((1, 1))

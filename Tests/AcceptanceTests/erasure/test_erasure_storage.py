@@ -15,7 +15,6 @@ import pytest
 
 from support.buckets import Bucket
 from support.durable import JSON, Durable
-from support.earlier_release import BEFORE, earlier_release_has, needs_earlier_release
 from support.erased_stream import AT_ONCE, ErasedStream, file_contents
 from support.polling import until
 from support.server import BINARY, LONG, PATIENCE, Server, drawn_seed
@@ -170,7 +169,7 @@ def test_the_removal_waits_for_disk_space(small_disk: pathlib.Path) -> None:
         assert stream.traces() == []
 
 
-def test_the_feature_marker_stays_while_a_fork_has_placeholders(fresh: Fresh) -> None:
+def test_a_fork_hides_erased_records_after_its_source_is_deleted(fresh: Fresh) -> None:
     server = fresh(*ONE_LOOP).start()
     stream = ErasedStream(server)
     stream.append("ada", "bob")
@@ -180,29 +179,5 @@ def test_the_feature_marker_stays_while_a_fork_has_placeholders(fresh: Fresh) ->
     assert server.request("DELETE", stream.path).status == 204
     server.stop()
     server.start()
-    assert "erasure" in server.get("/v1/cluster").json["features"]
     assert fork.read()[0] == [stream.records[0][1]["value"]]
     assert fork.request("DELETE").status == 204
-    server.stop()
-    server.start()
-    until(lambda: "erasure" not in server.get("/v1/cluster").json["features"])
-
-
-@needs_earlier_release
-def test_an_earlier_release_refuses_a_store_with_placeholders(fresh: Fresh) -> None:
-    """A release that has erasure must open the store instead, and keep the records hidden."""
-    server = fresh(*ONE_LOOP, *AT_ONCE).start()
-    stream = ErasedStream(server)
-    stream.append("ada", "bob")
-    stream.wait_done(stream.erase("ada"))
-    server.stop()
-    server.arguments = []
-    command = [BEFORE, *server.command()[1:]]
-    if earlier_release_has("erasure"):
-        server.command = lambda: command
-        server.start()
-        stream.append("ada")
-        stream.check()
-    else:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
-        assert done.returncode == 1 and "erasure" in done.stderr, done

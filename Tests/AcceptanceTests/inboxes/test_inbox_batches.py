@@ -98,7 +98,6 @@ def basic(credentials):
 
 def test_segment_accepts_the_write_key_in_the_header_or_the_body(server, name):
     inbox = Inbox(server, name, "segment", shards=2)
-    assert "inboxes-3" in server.get("/v1/cluster").json["features"]
     inbox.url += "/v1/batch"
     key, events = inbox.secret, [{"type": "track", "messageId": f"m{n}"} for n in range(4)]
     assert reason(inbox.post({"batch": events})) == "missing_signature"

@@ -134,7 +134,6 @@ def test_overlapping_arrays_store_each_event_once_and_in_order_across_restarts(f
     for key in range(1, 7):
         stored = [record["value"]["id"] for record in records if record.get("key") == str(key)]
         assert stored == [number for number in seen if number % 7 == key], seed
-    assert server.get("/v1/cluster").json["features"] == ["inboxes", "inboxes-2"]
 
 
 def test_split_keeps_the_envelope_and_numbers_a_request_id(server, name):
@@ -152,8 +151,6 @@ def test_split_keeps_the_envelope_and_numbers_a_request_id(server, name):
 
 def test_a_partly_stored_array_fails_and_a_full_stream_still_acknowledges_retries(fresh):
     server = fresh("--delivery-ids-max", "3").start()
-    Inbox(server, "basic", "github", delivery_id={"pointer": "/id"}, raw=True)
-    assert server.get("/v1/cluster").json["features"] == ["inboxes"]
     inbox = Inbox(server, "events", "url", split="", delivery_id={"pointer": "/id"})
     events = [{"id": number} for number in range(5)]
     problem = inbox.post(events).json

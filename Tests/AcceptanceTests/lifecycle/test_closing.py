@@ -216,23 +216,3 @@ def test_closes_survive_a_crash_a_checkpoint_and_a_restore(fresh, tmp_path):
     restored = fresh()
     assert tool("restore", tmp_path / "backup.tar", "--data", data(restored)).returncode == 0
     check_states(restored.start())
-
-
-def test_the_feature_marker_lasts_while_a_log_has_a_closing_frame(fresh):
-    def features():
-        return server.get("/v1/cluster").json.get("features", [])
-
-    server = fresh().start()
-    server.create("plain")
-    assert features() == []
-    close(server, "plain")
-    assert server.stop() == 0
-    server.start().create("other")
-    assert features() == ["lifecycle"]
-    close(server, "other")
-    for stream in ("plain", "other"):
-        assert server.request("DELETE", f"/v1/streams/{stream}").status == 204
-    assert features() == ["lifecycle"]
-    assert server.stop() == 0
-    server.start()
-    until(lambda: features() == [])

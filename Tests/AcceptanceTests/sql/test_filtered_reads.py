@@ -372,9 +372,9 @@ def test_a_browser_reconnects_only_with_its_own_condition(secured):
     assert secured.server.get(secured.url("user = 'bob'"), headers={"Last-Event-ID": first.last_id}).status == 401
 
 
-def test_the_condition_is_signed_and_marked_for_older_nodes(secured):
+def test_the_condition_of_a_ticket_is_signed(secured):
     ticket = base64.urlsafe_b64decode(secured.issue("user = 'ada'").json["ticket"] + "==")
-    # Older nodes reject every purpose but 1 and 2.
+    # The purpose is 3 with a condition, and 1 without.
     assert ticket[16] == 3
     removed = ticket[:16] + b"\1" + ticket[17:].replace(b"\0\x0cuser = 'ada'", b"")
     for changed, status in [(ticket.replace(b"'ada'", b"'bob'"), 401), (removed, 401), (ticket, 200)]:

@@ -142,8 +142,7 @@ def test_a_ticket_hides_why_a_view_has_failed_and_how_many_changes_it_had(admin)
         assert admin.target.get(url + "&live=sse", headers={"Last-Event-ID": events.last_id}).status == 204
 
 
-def test_a_ticket_for_rows_has_a_kind_that_earlier_releases_reject(admin):
-    """They accept the kinds 1 to 4, and would ignore the condition of kind 3 on the routes of rows."""
+def test_a_ticket_for_rows_is_rejected_if_its_kind_was_changed(admin):
     path, _, ticket = admin.ticket("orders/rows", "customer = :me", me="ada").partition("?ticket=")
     seal = bytearray(base64.urlsafe_b64decode(ticket + "=="))
     assert seal[16] & 0x7f == 5

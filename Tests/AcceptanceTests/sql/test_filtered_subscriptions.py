@@ -425,12 +425,19 @@ def test_the_command_line_sets_filters(server, stream, name, tmp_path):
     assert "--where" in cli.run("subscriptions", "create", "x", "--stream", stream, "--where", "n >", code=1).error
 
 
+def test_a_backup_keeps_the_filter(fresh, tmp_path):
+    server, restored = fresh().start(), fresh()
+    server.create("in")
+    server.append_lines("in", [{"n": 1}, {"n": 2}])
+    subscribe(server, "s", "in", where="n = 2")
+    (tmp_path / "backup.tar").write_bytes(server.get("/v1/backup").body)
+    Cli(tmp_path).run("restore", tmp_path / "backup.tar", "--data", restored.directory / "data")
+    assert [one["record"]["value"] for one in take(restored.start(), "s", 1)] == [{"n": 2}]
+
+
 def test_a_filtered_webhook_works_through_any_node_and_survives_a_failover():
     with EveryNode("--webhook-allow", "127.0.0.0/8") as server, Receiver() as receiver:
         nodes = server.cluster.nodes
-
-        def features():
-            return [json.loads(node.call("GET", "/v1/cluster")[1])["features"] for node in nodes]
 
         def delivered():
             return {post.json["m"] for post in receiver.accepted}
@@ -438,7 +445,7 @@ def test_a_filtered_webhook_works_through_any_node_and_survives_a_failover():
         until(lambda: server.request("PUT", "/v1/streams/in", {"shards": 4}).status < 300)
         subscribe(server, "s", "in", where="n % 5 = 0", select="n AS m",
                   delivery={"type": "webhook", "url": receiver.url})
-        until(lambda: features() == [["filters", "pools"]] * 3)
+        until(lambda: all(node.call("GET", "/v1/subscriptions/s")[0] == 200 for node in nodes))
         for n in range(20):
             assert server.append("in", {"n": n}).status == 200
         until(lambda: status(server, "s")["backlog"]["records"] == "0")
@@ -449,4 +456,3 @@ def test_a_filtered_webhook_works_through_any_node_and_survives_a_failover():
         until(lambda: server.append_lines("in", [{"n": n} for n in range(20, 31)]).status == 200)
         receiver.wait(lambda _: delivered() == set(range(0, 31, 5)))
         assert server.request("DELETE", "/v1/subscriptions/s").status == 204
-        until(lambda: features() == [["pools"]] * 2)

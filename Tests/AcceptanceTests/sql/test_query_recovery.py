@@ -256,7 +256,6 @@ def test_a_backup_under_load_restores_queries_that_continue(started, fresh, tmp_
     assert not state_files(restored)
     append(restored.start(), "numbers", numbers(10**6, 20))
     check_exactly_once(restored)
-    assert restored.get("/v1/cluster").json["features"] == ["queries"]
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-"""Large tables of idempotency keys match a model across restarts, expiry and both checkpoint formats."""
+"""Large tables of idempotency keys match a model across restarts and expiry."""
 
 import contextlib
 import pathlib
@@ -11,7 +11,6 @@ import pytest
 
 from support.data_files import data
 from support.peer import Peer
-from support.polling import until
 from support.server import drawn_seed
 from support.shims import compiled
 
@@ -24,10 +23,6 @@ def query(server, statement):
     return rows
 
 
-def features(server):
-    return server.get("/v1/cluster").json.get("features", [])
-
-
 def deliver(server, hook, numbers):
     """Sends one event for each number, and returns how many were duplicates."""
     responses = [server.request("POST", hook, [{"id": number} for number in numbers[start:start + 500]])
@@ -36,16 +31,13 @@ def deliver(server, hook, numbers):
     return sum(response.json["repeated"] for response in responses)
 
 
-def enable_blocks(server):
-    """Sends a burst of delivery IDs that includes 0 to 2499, and returns the inbox's path."""
+def fill_blocks(server):
+    """Sends the delivery IDs 0 to 2499, which fill blocks of keys, and returns the inbox's path."""
     server.create("burst")
     settings = {"stream": "burst", "scheme": "url", "split": "", "delivery_id": {"pointer": "/id"}}
     hook = server.request("PUT", "/v1/inboxes/burst", settings).json["path"]
-    for start in range(0, 50_000, 2500):
-        assert deliver(server, hook, range(start, start + 2500)) == 0
-        if "key-blocks" in features(server):
-            return hook
-    raise AssertionError("the bursts did not enable key-blocks")
+    assert deliver(server, hook, range(2500)) == 0
+    return hook
 
 
 def restart(server, *arguments, kill=False):
@@ -81,8 +73,7 @@ def test_keys_match_a_model(fresh, tmp_path, shards):
 
     send_requests()
     restart(server)
-    assert features(server) == []
-    hook = enable_blocks(server)
+    hook = fill_blocks(server)
     for loops, kill in (2, False), (2, True), (3, chance.random() < 0.5):
         send_requests()
         restart(server, "--loops", str(loops), kill=kill)
@@ -97,25 +88,9 @@ def test_keys_match_a_model(fresh, tmp_path, shards):
     assert sorted(record["value"] for record in server.read_all("s")) == sorted(stored_values)
 
 
-def test_the_legacy_format_converts_blocks_and_allows_a_rollback(fresh):
-    server = fresh().start()
-    hook = enable_blocks(server)
-    assert deliver(server, hook, range(-500, 0)) == 0
-    restart(server)
-    assert "key-blocks" in features(server) and query(server, "SELECT start FROM key_blocks")
-    restart(server, "--legacy-key-format")
-    until(lambda: "key-blocks" not in features(server))
-    assert deliver(server, hook, range(-3000, 2500)) == 3000
-    assert "key-blocks" not in features(server)
-    records = len(server.read_all("burst"))
-    server.stop()
-    assert query(server, "SELECT start FROM key_blocks") == []
-    assert len(query(server, "SELECT start FROM keys")) == records
-
-
 def test_a_corrupt_block_fails_appends_instead_of_admitting_duplicates(fresh):
     server = fresh().start()
-    assert deliver(server, enable_blocks(server), range(-500, 0)) == 0
+    assert deliver(server, fill_blocks(server), range(-500, 0)) == 0
     server.stop()
     query(server, "UPDATE key_blocks SET entries = substr(entries, 2)")
     response = server.start().append("burst", 1, {"Idempotency-Key": "k"})
@@ -124,7 +99,7 @@ def test_a_corrupt_block_fails_appends_instead_of_admitting_duplicates(fresh):
 
 def test_a_shard_with_many_keys_accepts_appends_without_a_key_before_it_has_read_them(fresh):
     server = fresh().start()
-    hook = enable_blocks(server)
+    hook = fill_blocks(server)
     assert deliver(server, hook, range(-7000, 0)) == 0
     restart(server)
     assert deliver(server, hook, range(-7100, -6900)) == 100
@@ -142,7 +117,7 @@ def test_a_shard_with_many_keys_accepts_appends_without_a_key_before_it_has_read
 
 def test_a_pipelined_append_does_not_overtake_one_that_waits_for_the_keys(fresh):
     server = fresh().start()
-    enable_blocks(server)
+    fill_blocks(server)
     restart(server)
     head = b"POST /v1/streams/burst/records HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n"
     with Peer(server.port) as peer:
@@ -155,7 +130,7 @@ def test_keys_of_an_earlier_release_are_recognized_beside_blocks(stored):
     store = stored("2cacb39-whole")
     server = store.server().start()
     store.check_repeats(server)
-    enable_blocks(server)
+    fill_blocks(server)
     for duplicate in False, True:
         for number in range(20):
             assert server.append("plain", 1, {"Idempotency-Key": f"new-{number}"}).json["duplicate"] is duplicate

@@ -76,7 +76,7 @@ def test_webhooks_are_delayed(hook):
     assert one.receiver.wait_accepted(1)[0].at - started >= 0.299
 
 
-def test_a_delay_is_stored_and_gated(fresh):
+def test_a_delay_survives_a_crash(fresh):
     server = fresh()
     server.start()
     server.create("s")
@@ -85,6 +85,5 @@ def test_a_delay_is_stored_and_gated(fresh):
     server.kill()
     server.start()
     assert pull(server, "later")["messages"] == []
-    assert server.get("/v1/cluster").json["features"] == ["delay"]
     server.request("PATCH", "/v1/subscriptions/later", {"delay": "0s"})
-    assert not server.get("/v1/cluster").json.get("features")
+    assert take(server, "later", 1)[0]["record"]["value"] == 1

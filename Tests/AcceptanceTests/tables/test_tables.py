@@ -190,7 +190,6 @@ def test_the_rows_equal_a_model_despite_trims_kills_and_a_restore(fresh, tmp_pat
     rng, model = random.Random(drawn_seed()), {}
     server = fresh().start()
     server.create("t", {"table": True, "shards": rng.choice([1, 4])})
-    assert "tables" in server.get("/v1/cluster").json["features"]
     replica, views, subscribed = Replica(server, "/v1/views/t/rows?live=sse"), [], {}
     subscription_turn = rng.randrange(12)
     replica.step()

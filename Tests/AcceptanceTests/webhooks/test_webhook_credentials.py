@@ -59,7 +59,6 @@ def test_credentials_survive_a_crash_and_are_never_shown(fresh):
         patch(one, **shown)
         patch(one, 400, secret_url=False)
         patch(one, 400, secret_url=False, url=shown["url"])
-        assert server.get("/v1/cluster").json["features"] == ["webhook-auth"]
         server.kill()
         server.start()
         one.append(1)
@@ -74,7 +73,6 @@ def test_credentials_survive_a_crash_and_are_never_shown(fresh):
         one.receiver.respond = lambda post: (404, {}, b"no route " + post.path.encode())
         assert one.post(":test")["answer"] == "no route ****"
         assert "auth" not in patch(one, auth=None, secret_url=False, url=one.receiver.url)["delivery"]
-        assert server.get("/v1/cluster").json["features"] == []
 
 
 def test_random_updates_never_send_a_password_to_a_host_that_it_was_not_given_for(hook):
