@@ -53,13 +53,8 @@ let package = Package(
   name: "millrace",
   products: [
     .executable(name: "millrace", targets: ["millrace"]),
-    // The packages in fuzz/ and bench/ depend on these libraries.
-    .library(name: "Wire", targets: ["Wire"]),
-    .library(name: "Membership", targets: ["Membership"]),
-    .library(name: "Engine", targets: ["Engine"]),
-    .library(name: "Gateway", targets: ["Gateway"]),
     // Only for fuzz/, which imports these modules with @testable.
-    .library(name: "_FuzzedModules", targets: ["SQLCore", "S3"]),
+    .library(name: "_FuzzedModules", targets: ["Gateway", "Membership", "SQLCore", "S3"]),
   ],
   dependencies: [
     .package(url: "https://github.com/apple/swift-nio", .upToNextMinor(from: "2.101.0")),
@@ -112,8 +107,10 @@ let package = Package(
       "SubscriptionRuntime", in: "Engine/Subscriptions", .speed, ["EngineCore", nio, deque, heap]),
     module("EngineServices", in: "Engine/Services", .speed, ["EngineCore", "StorageTiering", nio]),
     module(
+      "FormatMigrations", in: "Migrations", .none, ["EngineServices", "StorageEmbedded", nio]),
+    module(
       "Engine", in: "Engine/Control", .none,
-      ["SubscriptionRuntime", "EngineServices", "Storage", nio]),
+      ["SubscriptionRuntime", "FormatMigrations", "Storage", nio]),
     module("BucketControl", in: "Engine/Bucket", .none, ["Engine", nio, logging]),
     module("RunJournals", in: "IO/Journals", .speed, ["EngineCore", nio, deque]),
     module("QueryRuntime", in: "IO/Queries", .speed, ["RunJournals", "SQLErasure", nio]),
@@ -153,6 +150,20 @@ let package = Package(
         logging,
         arguments,
       ], swiftSettings: Optimization.none.settings),
+    // The benchmarks that call Millrace's modules directly. bench/README.md describes them.
+    .executableTarget(
+      name: "WireBench", dependencies: ["Membership", "Wire"], path: "bench/wire/Sources/WireBench",
+      swiftSettings: Optimization.speedAcrossModules.settings),
+    .executableTarget(
+      name: "NodeBench", dependencies: ["Gateway"], path: "bench/nodes/Sources/NodeBench",
+      swiftSettings: Optimization.speedAcrossModules.settings),
+    .executableTarget(
+      name: "HTTP1Bench",
+      dependencies: [
+        "Gateway", .product(name: "NIOEmbedded", package: "swift-nio"),
+        .product(name: "NIOHTTP1", package: "swift-nio"),
+      ], path: "bench/http1/Sources/HTTP1Bench",
+      swiftSettings: Optimization.speedAcrossModules.settings),
     // Helpers that several test modules share: seed counts, random JSON and records, and free ports.
     .target(
       name: "Samples", dependencies: ["Wire", nio],

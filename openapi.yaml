@@ -3714,13 +3714,35 @@ paths:
       tags: [cluster]
       summary: Enable pools
       description: |
-        Lets an upgraded cluster store new single-shard streams and journals in shared NATS streams, called pools. A
-        new cluster does this from the start. Existing records stay where they are, and repeating the request has no
-        further effect.
+        Lets a cluster store new single-shard streams and journals in shared NATS streams, called pools. A new cluster
+        does this from the start. Existing records stay where they are, and repeating the request has no further effect.
 
-        **This cannot be undone.** Versions without pools can no longer start on the cluster. The operation returns 409
-        `feature_unsupported` while a node runs such a version, while a NATS server runs 2.12.0 or 2.12.1, which pools
-        can deadlock, and on a standalone server.
+        **This cannot be undone.** The operation returns 409 `feature_unsupported` during an upgrade, while a NATS server
+        runs 2.12.0 or 2.12.1, which pools can deadlock, and on a standalone server.
+      responses:
+        "200":
+          description: The cluster status.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Cluster" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "503": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
+  /v1/cluster:finish-upgrade:
+    post:
+      operationId: finishUpgrade
+      security: [{ token: [cluster:admin] }]
+      tags: [cluster]
+      summary: Finish an upgrade
+      description: |
+        Stops waiting for the nodes in `format.waiting_for`, and responds once the store has the latest format. A cluster
+        migrates its store by itself when its last node is upgraded, so this is needed only if an old node will not return.
+        The request has no effect if no upgrade is in progress.
+
+        **The cluster cannot be rolled back afterwards.** The operation returns 409 `feature_unsupported` while a node of
+        the previous version is running.
       responses:
         "200":
           description: The cluster status.
@@ -4796,8 +4818,7 @@ paths:
         To restore, run `millrace restore`, which checks the archive. Extracting the archive with `tar x` also produces
         a data directory, but without those checks. An interrupted download is not a valid backup.
 
-        Only one backup can run at a time. Any node of a cluster can take its backup. While a node runs version 0.3.0
-        or earlier, the request returns 409 `kept_elsewhere`.
+        Only one backup can run at a time. Any node of a cluster can take its backup.
 
         The server verifies the data that it copies. If it finds corruption, it returns 500 `damaged`, or aborts the
         response if that has already started. `/readyz` then names the corrupt file.
@@ -4949,19 +4970,6 @@ paths:
       description: |
         Returns the web console, which shows problems, streams, subscriptions, connectors, nodes and tokens. The server
         ignores the query string, which only the page's script reads.
-      responses:
-        "200": { $ref: "#/components/responses/HTMLPage" }
-        "304": { $ref: "#/components/responses/FileUnchanged" }
-        "400": { $ref: "#/components/responses/Problem" }
-        default: { $ref: "#/components/responses/Problem" }
-
-  /console/tail.html:
-    get:
-      operationId: tailPage
-      security: []
-      tags: [operation]
-      summary: View the console by file name
-      description: Returns the same page as `/console`.
       responses:
         "200": { $ref: "#/components/responses/HTMLPage" }
         "304": { $ref: "#/components/responses/FileUnchanged" }
@@ -5835,7 +5843,7 @@ components:
           items: { type: string }
         warning:
           description: |
-            Present if bytes can remain, because some node of a cluster is down or runs an earlier version,
+            Present if bytes can remain, because some node of a cluster is down,
             a resource was deleted before its records were removed, a view read the stream before it was rebuilt,
             or a restore brought back a resource that the erasure had not reached.
             Also present if the ID is no longer listed.
@@ -6753,9 +6761,8 @@ components:
           reason:
             description: |
               - `unreachable`: The node is down or did not respond in time.
-              - `unsupported`: The node runs an older version.
               - `not_ready`: The node has no quorum, or is still loading the data.
-            anyOf: [{ enum: [unreachable, unsupported, not_ready] }, { type: string }]
+            anyOf: [{ enum: [unreachable, not_ready] }, { type: string }]
     HistoryPoint:
       type: object
       required:
@@ -6799,7 +6806,8 @@ components:
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down`, `node_unreachable`, `pool_missing`,
               `pools_full`, `pools_degraded`, `nats_version_unsafe`, `bucket_unavailable`, `bucket_fenced`,
-              `takeover_failed`, `uploads_unrecovered`, `retention_suspended` and `tier_snapshot_failing`.
+              `takeover_failed`, `uploads_unrecovered`, `retention_suspended`, `tier_snapshot_failing` and
+              `upgrade_unfinished`.
             - `stream`: `stream_full` (its storage quota rejects appends), `stream_rejecting` (5 appends were rejected within
               an hour; the stream may not exist), `tier_failing` and `erasure_stuck`. A table can also have
               `table_incomplete`, `records_missed`, `query_retrying`, `query_lagging` and `query_rejecting`.
@@ -6980,8 +6988,7 @@ components:
           description: |
             A SQL condition of up to 4 KiB. Records that do not match are settled without a delivery. A record for which
             the filter raises an error is dead-lettered. A change applies to all later deliveries, including
-            redeliveries, and null removes the condition. In a cluster, the request fails with 409
-            `feature_unsupported` while a node runs a version without filters.
+            redeliveries, and null removes the condition.
           type: [string, "null"]
           examples: [total > 100]
         select: &sub_select
@@ -7523,7 +7530,7 @@ components:
     SubscriptionDelay:
       description: |
         Deliver each record this long after it was appended, up to 365d. `0s` or null means no delay. A change also
-        applies to the records that are waiting. In a cluster, every node must support the feature `delay`.
+        applies to the records that are waiting.
       anyOf:
         - $ref: "#/components/schemas/DurationOrZero"
         - type: "null"
@@ -7836,10 +7843,19 @@ components:
         last_backup_at:
           description: When the last complete backup ended, or null if there was none.
           anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
-        features:
-          description: The gated features that the store uses, such as `filters`. Versions without them cannot open the store.
-          type: array
-          items: { type: string }
+        format:
+          description: The format of the stored data.
+          type: object
+          required: [version, latest, waiting_for]
+          properties:
+            version: { description: "The store's format version. Releases that support only lower ones cannot open the store.", type: integer, minimum: 1 }
+            latest: { description: The version to which this node migrates the store., type: integer, minimum: 1 }
+            waiting_for:
+              description: |
+                The nodes that must be upgraded before the store is migrated, including stopped ones. The cluster can be
+                rolled back until then. Empty if no upgrade is in progress.
+              type: array
+              items: { type: string }
         pools:
           description: |
             The NATS streams that small shards share. Null for a standalone server. The numbers are measured in the

@@ -89,7 +89,7 @@ struct Millrace: ParsableCommand {
 }
 
 enum Version {
-  static let number = "0.4.0"
+  static let number = "0.5.0"
   static let text = "millrace \(number)"
 }
 

@@ -14,6 +14,8 @@ struct OpenedStore {
   /// Creates backups of the data directory. Nil in a cluster.
   var backups: Backups?
   var clusterBackups: ClusterBackups?
+  /// Nil unless this is a node that has opened a store of an earlier format.
+  var upgrade: ClusterUpgrade?
   var backupSource: (any BackupSource)? { backups ?? clusterBackups }
   /// Releases the store's resources. Call this after the Engine has stopped.
   var release: @Sendable () -> Void = {}
@@ -29,7 +31,7 @@ struct OpenedStore {
     self.release = release
   }
 
-  /// Locks and recovers the data directory. Blocks.
+  /// Locks, recovers and migrates the data directory. Blocks.
   init(
     directoryOf configuration: Configuration, lanes: [any Executor], clock: any TimeSource,
     logger: Logger
@@ -48,19 +50,9 @@ struct OpenedStore {
       throw StartFailure(error, data: data)
     }
     let reserve = DiskReserve(on: disk)
-    let meta: SQLiteMeta
-    do {
-      meta = try SQLiteMeta(path: "\(data)/catalog.db", on: makeThread("catalog"), reserve: reserve)
-    } catch {
-      throw reserve.isDiskFull
-        ? .diskFull(data, "catalog.db: \(error)") : StartFailure(error, data: data)
-    }
+    let (meta, migrations, catalog) = try Self.openCatalog(
+      in: data, reserve, on: makeThread("catalog"))
     self.meta = meta
-    do {
-      catalog = try CatalogContents.load(meta)
-    } catch {
-      throw StartFailure(error, data: data)
-    }
     var options = configuration.store
     options.emergencyReserve = reserve
     options.shardsBelow = catalog.shardsBelow
@@ -72,7 +64,7 @@ struct OpenedStore {
       try EmbeddedStore.open(
         options: options, disk: disk, lanes: lanes, blocking: makeThread, time: clock,
         checkpoints: { number throws(MetaError) in
-          try SQLiteCheckpoint(path: "\(data)/lanes/\(number)/checkpoint.db")
+          try migrations.openCheckpoint(at: "\(data)/lanes/\(number)/checkpoint.db")
         },
         liveShards: liveShards, news: { lines.write($0) })
     }
@@ -98,6 +90,9 @@ struct OpenedStore {
     } catch {
       throw StartFailure(error, data: data, names: names)
     }
+    // A store that fails its recovery keeps its format, so that the version that wrote it can still open it.
+    self.catalog =
+      migrations.isEmpty ? catalog : try await Self.migrate(meta, in: data, reserve, clock, logger)
     self.log = log
     log.corruption.observe { lines.write($0) }
     // Closing the databases deletes their temporary files, and the next start needs that space again.
@@ -109,6 +104,45 @@ struct OpenedStore {
       of: log, meta, disk: disk, directory: data, time: clock, on: makeThread("backup"),
       archivingOn: archiver)
     self.threads = threads
+  }
+
+  /// Reads the catalog without migrating it.
+  private static func openCatalog(in data: String, _ reserve: DiskReserve, on thread: any Executor)
+    throws(StartFailure) -> (SQLiteMeta, Migrations, CatalogContents)
+  {
+    let meta: SQLiteMeta
+    do {
+      meta = try SQLiteMeta(path: "\(data)/catalog.db", on: thread, reserve: reserve)
+    } catch {
+      throw reserve.isDiskFull
+        ? .diskFull(data, "catalog.db: \(error)") : StartFailure(error, data: data)
+    }
+    do {
+      let migrations = try Migrations(for: meta)
+      return (meta, migrations, try migrations.loadCatalog(meta.list))
+    } catch {
+      throw StartFailure(error, data: data)
+    }
+  }
+
+  /// Returns the catalog with the revisions that the migration gave its entries.
+  private static func migrate(
+    _ meta: SQLiteMeta, in data: String, _ reserve: DiskReserve, _ clock: any TimeSource,
+    _ logger: Logger
+  ) async throws(StartFailure) -> CatalogContents {
+    do {
+      try await CatalogMigration(meta, on: meta.executor, time: clock) { logger.notice("\($0)") }
+        .run()
+      return try CatalogContents.load(meta)
+    } catch {
+      throw StartFailure(
+        reason: "cannot migrate \(data) to format \(StoreFormat.latest)"
+          + (reserve.isDiskFull ? " because the disk is full (\(error))" : ": \(error)"),
+        hint: """
+          No data was lost. Check that the disk is writable and has free space, but do not delete \
+          files in \(data). Then start this version again, which continues the migration.
+          """)
+    }
   }
 
   private static func logDiscarded(

@@ -34,9 +34,6 @@ struct Serve: AsyncParsableCommand {
       logger.warning(
         "\(name) is set but is not a known setting\(meant.map { "; did you mean \($0)?" } ?? "")")
     }
-    for warning in OriginSetting.warnings(about: configuration.corsOrigins) {
-      logger.warning("\(warning)")
-    }
     let server: Server
     do throws(StartFailure) {
       server = try await Server(configuration, logger: logger) { Signals.requestStop() }
@@ -57,7 +54,9 @@ struct Serve: AsyncParsableCommand {
       await server.stop()
       logger.notice("stopped")
       if server.isSuperseded { throw ExitCode(MemberProcess.superseded) }
-      return
+      guard let failure = server.failure else { return }
+      Console.error("millrace: \(failure)\n")
+      throw ExitCode(failure.code)
     }
   }
 
@@ -104,7 +103,7 @@ struct Serve: AsyncParsableCommand {
                    curl\(clientFlags) \(url)/v1/streams/hello/records \\
                      -H 'Content-Type: application/json' -d '{"say":"hi"}'
                    curl\(clientFlags) -N '\(url)/v1/streams/hello/records?live=sse'
-        Browser:   \(url)/?stream=hello
+        Browser:   \(url)/console/streams/hello
         Reference: \(url)/docs
         Press Ctrl-C to stop the server.
 

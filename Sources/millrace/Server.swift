@@ -40,11 +40,13 @@ final class Server: Sendable {
 
   /// Whether a newer process uses this node's name.
   var isSuperseded: Bool { cluster?.isSuperseded ?? false }
+  /// The reason that a node had to stop after it had joined its cluster.
+  var failure: StartFailure? { cluster?.failure }
 
   /// Opens and recovers the store, and starts listening.
-  /// - Parameter superseded: Called when a newer process uses this node's name. The server must then stop.
+  /// - Parameter stop: Called when the server must stop. `isSuperseded` or `failure` then has the reason.
   init(
-    _ configuration: Configuration, logger: Logger, superseded: @escaping @Sendable () -> Void
+    _ configuration: Configuration, logger: Logger, stop: @escaping @Sendable () -> Void
   ) async throws(StartFailure) {
     self.configuration = configuration
     self.logger = logger
@@ -75,8 +77,10 @@ final class Server: Sendable {
     tier = try await .open(bucket, over: store, configuration, on: lanes[0], logger: logger)
     sql = SQLPools(configuration, lanes: lanes, logger: logger)
     engine = try await Self.openEngine(
-      store, tier, configuration, cluster: cluster?.engineConfiguration, filters: sql.filters,
+      store, tier, configuration, cluster: cluster?.engineConfiguration(upgrade: store.upgrade),
+      filters: sql.filters,
       lanes: lanes, clock: clock, logger: logger)
+    if let upgrade = store.upgrade { cluster?.start(upgrade, in: engine, stop: stop) }
     try await Self.checkOrigin(of: store, engine, configuration, on: lanes[0], logger)
     let erasureList = await Self.attach(tier, to: engine, configuration, logger)
     let queries = Queries(engine: engine, runner: sql.continuous, clock: clock) {
@@ -117,7 +121,7 @@ final class Server: Sendable {
     gateway.startCleaningJournals()
     gateway.engine.deletionSweeper.start()
     gateway.setStarting(false)
-    try await cluster?.join(engine, queries, port: http.port, superseded: superseded)
+    try await cluster?.join(engine, queries, port: http.port, superseded: stop)
     erasureList.start()
   }
 
@@ -264,7 +268,7 @@ final class Server: Sendable {
     defer { watchdog.cancel() }
     let end = SystemTime().monotonic + configuration.stopTimeout
     gateway.leave()
-    if cluster != nil { await pause(Self.readinessGraceTime) }
+    if cluster != nil { await lanes[0].pause(Self.readinessGraceTime) }
     if let cluster, await !cluster.handOver(engine, within: configuration.stopTimeout / 2) {
       logger.warning(
         "some shards were not handed over in time; other nodes will take them over by failover")
@@ -303,12 +307,6 @@ final class Server: Sendable {
   /// How long a node keeps serving after /readyz starts to fail, so that load balancers can notice.
   private static let readinessGraceTime = Duration.seconds(1)
 
-  private func pause(_ time: Duration) async {
-    await withCheckedContinuation { continuation in
-      lanes[0].schedule(after: time) { continuation.resume() }
-    }
-  }
-
   private func drain(within time: Duration) async {
     do {
       try await http.drain(within: time)
@@ -323,14 +321,6 @@ final class Server: Sendable {
   ) {
     for damage in report.dropped {
       for line in damage.words(names) { logger.error("discarded: \(line)") }
-    }
-    if !report.mended.isEmpty {
-      logger.notice(
-        """
-        repaired records that version 0.1.0 stored with incorrect lengths; clients that read them \
-        earlier may have received corrupt values
-        """)
-      for line in report.mended.lines(names) { logger.notice("repaired: \(line)") }
     }
     if report.replayedFrames > 0 {
       logger.notice(
@@ -361,7 +351,6 @@ extension Configuration {
     // docs/retention.md promises one minute, which leaves time for a checkpoint and for the writes.
     store.erasureDelay = .seconds(15)
     store.sleep = { _ = usleep(UInt32($0.nanoseconds / 1000)) }
-    store.permitsKeyBlocks = !legacyKeyFormat
     let descriptors = DescriptorBudget(self)
     store.openFilesMax = descriptors.segmentFiles
     store.checkpointFilesMax = descriptors.checkpointFiles

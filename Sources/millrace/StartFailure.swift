@@ -72,19 +72,18 @@ extension StartFailure {
         """)
   }
 
-  /// Returns nil unless the catalog uses a feature of a later release.
-  init?(unknownFeatureIn damage: CatalogLoadError) {
-    guard let reason = damage.unknownFeature else { return nil }
-    self.reason = reason
-    hint = """
-      Nothing was changed. Start a newer version of Millrace. To return to this version, first use \
-      the newer one to remove everything that uses the feature.
-      """
+  static func newerFormat(_ version: Int) -> StartFailure {
+    StartFailure(
+      reason: "\(CatalogLoadError.newerFormat(version))",
+      hint: """
+        Nothing was changed. Start the version that last used the store. To return to this \
+        version, restore a backup from before the upgrade.
+        """)
   }
 
   init(_ damage: CatalogLoadError, data: String) {
-    if let failure = StartFailure(unknownFeatureIn: damage) {
-      self = failure
+    if case .newerFormat(let version) = damage {
+      self = .newerFormat(version)
       return
     }
     reason = "cannot read the catalog in \(data): \(damage)"

@@ -40,6 +40,21 @@ private func snapshot(_ members: [Member], view: [String]?) -> MembershipSnapsho
     #expect(attributes.metadata["http"] == "http://[::1]:1")
     #expect(NodeAttributes(attributes.metadata) == attributes)
     #expect(NodeAttributes(Metadata()) == nil)
+    var withoutBucket = attributes
+    withoutBucket.hasBucket = false
+    #expect(NodeAttributes(withoutBucket.metadata) == withoutBucket)
+  }
+
+  @Test(arguments: [
+    ("0.4.0", "tiering", 1, true), ("0.4.1", "pools", 1, false), ("0.3.0", "tiering", 0, true),
+  ])
+  func `a node that announces no format is described by its version and features`(
+    version: String, features: String, format: Int, hasBucket: Bool
+  ) throws {
+    let pairs = [("http", "http://[::1]:1"), ("version", version), ("features", features)]
+    let attributes = try #require(
+      NodeAttributes(try Metadata(pairs: pairs.map { (name: $0.0, value: $0.1) })))
+    #expect(attributes.format == format && attributes.hasBucket == hasBucket)
   }
 
   @Test
@@ -53,8 +68,8 @@ private func snapshot(_ members: [Member], view: [String]?) -> MembershipSnapsho
     #expect(
       found.settled
         == ClusterView(nodes: [
-          ClusterNode(id: NodeID("n1"), messages: 3),
-          ClusterNode(id: NodeID("n2"), isDraining: true, messages: 3),
+          ClusterNode(id: NodeID("n1")),
+          ClusterNode(id: NodeID("n2"), isDraining: true),
         ]))
     #expect(snapshot(members, view: nil).settled == nil)
   }

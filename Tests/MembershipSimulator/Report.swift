@@ -1,18 +1,18 @@
 // The result of a simulation: one line on success, and the details needed for debugging on failure.
 
-public struct Outcome: Sendable {
-  public var seed: UInt64
-  public var members: Int
-  public var bug: PlantedBug?
-  public var violation: Violation?
+package struct Outcome: Sendable {
+  package var seed: UInt64
+  package var members: Int
+  package var bug: PlantedBug?
+  package var violation: Violation?
   /// Simulated time.
-  public var seconds: Double
-  public var traceHash: UInt64
-  public var traceLines: Int
-  public var lastLines: [String]
-  public var counts: Counts
+  package var seconds: Double
+  package var traceHash: UInt64
+  package var traceLines: Int
+  package var lastLines: [String]
+  package var counts: Counts
 
-  public var report: String {
+  package var report: String {
     let trace = "trace \(String(traceHash, radix: 16)) of \(traceLines) lines"
     guard let violation else {
       return "seed \(seed): ok, \(members) members, \(seconds) s, \(trace), \(counts)"
@@ -28,37 +28,37 @@ public struct Outcome: Sendable {
 }
 
 /// Statistics that show what a run exercised.
-public struct Counts: Sendable, CustomStringConvertible {
-  public var starts = 0
-  public var crashes = 0
-  public var leaves = 0
-  public var suspicions = 0
+package struct Counts: Sendable, CustomStringConvertible {
+  package var starts = 0
+  package var crashes = 0
+  package var leaves = 0
+  package var suspicions = 0
   /// Suspicions for which neither the observer nor the suspect was paused or slow.
-  public var suspicionsAmongHealthy = 0
+  package var suspicionsAmongHealthy = 0
   /// Correct `died` events, counted once per observer.
-  public var deaths = 0
+  package var deaths = 0
   /// `died` events for running processes. The next two count only healthy victims, and then only healthy observers too.
-  public var falseDeaths = 0
-  public var falseDeathsOfHealthy = 0
-  public var falseDeathsAmongHealthy = 0
-  public var leavesSeenAsDeaths = 0
-  public var superseded = 0
-  public var views = 0
-  public var attacks = 0
-  public var streamsOpened = 0
-  public var datagrams = 0
-  public var bytes = 0
+  package var falseDeaths = 0
+  package var falseDeathsOfHealthy = 0
+  package var falseDeathsAmongHealthy = 0
+  package var leavesSeenAsDeaths = 0
+  package var superseded = 0
+  package var views = 0
+  package var attacks = 0
+  package var streamsOpened = 0
+  package var datagrams = 0
+  package var bytes = 0
   /// The peak rate of a single process.
-  public var datagramsPerSecondMax = 0
+  package var datagramsPerSecondMax = 0
   /// The highest idle traffic per process, in bytes per second.
-  public var idleBytes = 0
+  package var idleBytes = 0
   /// The time from the last fault until all views are equal.
-  public var healing = Latencies()
+  package var healing = Latencies()
   /// For each kind of change, the time until the first node knew of it. `spans` has the time until all nodes knew.
-  public var firsts = [Latencies](repeating: Latencies(), count: Propagation.Kind.allCases.count)
-  public var spans = [Latencies](repeating: Latencies(), count: Propagation.Kind.allCases.count)
+  package var firsts = [Latencies](repeating: Latencies(), count: Propagation.Kind.allCases.count)
+  package var spans = [Latencies](repeating: Latencies(), count: Propagation.Kind.allCases.count)
 
-  public init() {}
+  package init() {}
 
   mutating func traffic(of processes: [Process]) {
     for process in processes {
@@ -68,7 +68,7 @@ public struct Counts: Sendable, CustomStringConvertible {
     }
   }
 
-  public var description: String {
+  package var description: String {
     var text =
       "\(starts) starts, \(crashes) crashes, \(leaves) leaves, \(suspicions) suspicions, "
       + "\(deaths) deaths reported, \(falseDeaths) false, \(superseded) superseded, "
@@ -87,7 +87,7 @@ public struct Counts: Sendable, CustomStringConvertible {
       + "at most \(spans.most / 1_000_000) ms"
   }
 
-  public static func += (sum: inout Counts, other: Counts) {
+  package static func += (sum: inout Counts, other: Counts) {
     for part: WritableKeyPath<Counts, Int> in [
       \.starts, \.crashes, \.leaves, \.suspicions, \.suspicionsAmongHealthy,
       \.deaths, \.falseDeaths, \.falseDeathsOfHealthy,

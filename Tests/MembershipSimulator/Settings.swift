@@ -2,31 +2,31 @@
 import Membership
 import Wire
 
-public struct Settings: Sendable {
+package struct Settings: Sendable {
   /// The initial size. A few more members may join later.
-  public var members: Int
-  public var nodesMax: Int
+  package var members: Int
+  package var nodesMax: Int
   /// A calm run has no loss, partitions or pauses over 3 s, so the strict invariants apply.
-  public var isCalm: Bool
-  public var isSealed: Bool
+  package var isCalm: Bool
+  package var isSealed: Bool
   /// The duration of the fault phase, in simulated nanoseconds.
-  public var span: Int64
+  package var span: Int64
   /// The maximum time between two faults.
-  public var faultEvery: Int64
+  package var faultEvery: Int64
   /// Members start at random times within this period.
-  public var startSpan: Int64
+  package var startSpan: Int64
   /// Preloads all member lists, because a thousand real joins would send 30 million updates.
-  public var isWarm: Bool
+  package var isWarm: Bool
   /// The number of members that are fully checked after each step.
-  public var watched: Int
+  package var watched: Int
   /// The time limit for convergence after the last fault.
-  public var healingMax: Int64
-  public var hasFaults = true
+  package var healingMax: Int64
+  package var hasFaults = true
   /// Whether sockets are read before timers fire after a pause, as in the real driver. The experiment tests both
   /// orders.
-  public var readsFirst = true
-  public var swim = SwimConfiguration()
-  public var bug: PlantedBug?
+  package var readsFirst = true
+  package var swim = SwimConfiguration()
+  package var bug: PlantedBug?
 
   let updatesMax = 4096
   let streamsMax = 600

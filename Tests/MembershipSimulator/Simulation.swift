@@ -3,7 +3,7 @@ import Membership
 import Simulator
 import Wire
 
-public final class MemberSimulation {
+package final class MemberSimulation {
   /// The interval between cluster-wide checks.
   private static let checkInterval: Int64 = 250_000_000
   /// How long views must stay equal after they converge.
@@ -23,7 +23,8 @@ public final class MemberSimulation {
   /// - Parameters:
   ///   - members: The cluster size, or nil for a random one.
   ///   - bug: A deliberate bug, to check that the simulator detects it.
-  public convenience init(seed: UInt64, members: Int? = nil, trace: Trace, bug: PlantedBug? = nil) {
+  package convenience init(seed: UInt64, members: Int? = nil, trace: Trace, bug: PlantedBug? = nil)
+  {
     var random = Random(seed: seed)
     var settings = members.map { Settings.large($0, &random) } ?? Settings.draw(&random)
     if let bug {
@@ -35,7 +36,7 @@ public final class MemberSimulation {
     self.init(seed: seed, settings, trace: trace)
   }
 
-  public init(seed: UInt64, _ settings: Settings, trace: Trace) {
+  package init(seed: UInt64, _ settings: Settings, trace: Trace) {
     self.seed = seed
     self.settings = settings
     world = World(trace: trace)
@@ -45,7 +46,7 @@ public final class MemberSimulation {
     injector = FaultInjector(cluster, settings, seed: random.next())
   }
 
-  public func run() -> Outcome {
+  package func run() -> Outcome {
     world.note("seed \(seed), \(settings.isCalm ? "calm" : "stormy"), \(settings.members) members")
     injector.begin()
     advance(by: settings.span)
@@ -56,7 +57,7 @@ public final class MemberSimulation {
 
   /// Tests the expiry of records after three days. One of five members dies and one leaves. The others are paused until
   /// shortly before the expiry, which makes the run fast.
-  public static func runForgetting(seed: UInt64, trace: Trace) -> Outcome {
+  package static func runForgetting(seed: UInt64, trace: Trace) -> Outcome {
     var settings = Settings(
       members: 5, nodesMax: 5, isCalm: true, isSealed: false, span: 0, faultEvery: 0, startSpan: 0,
       isWarm: false, watched: .max, healingMax: 600 * Settings.second)

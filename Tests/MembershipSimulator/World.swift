@@ -4,11 +4,11 @@ import NIOCore
 import Simulator
 
 /// A failed invariant check.
-public struct Violation: Sendable {
-  public var invariant: String
-  public var detail: String
+package struct Violation: Sendable {
+  package var invariant: String
+  package var detail: String
   /// Simulated seconds since the start.
-  public var seconds: Double
+  package var seconds: Double
 }
 
 enum SimulationEvent {

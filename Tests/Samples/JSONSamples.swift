@@ -2,19 +2,19 @@
 import Wire
 
 extension Random {
-  public mutating func bytes(_ count: Int) -> [UInt8] {
+  package mutating func bytes(_ count: Int) -> [UInt8] {
     (0..<count).map { _ in UInt8(truncatingIfNeeded: next()) }
   }
 
-  public mutating func element<Element>(of choices: [Element]) -> Element {
+  package mutating func element<Element>(of choices: [Element]) -> Element {
     choices[below(choices.count)]
   }
 
   /// Returns a number whose size in bytes is uniformly distributed.
-  public mutating func anySize() -> UInt64 { next() >> UInt64(below(64)) }
+  package mutating func anySize() -> UInt64 { next() >> UInt64(below(64)) }
 
   /// Returns one line of JSON with arbitrary structure, whitespace, escapes and multibyte characters.
-  public mutating func json(depth: Int = 0) -> String {
+  package mutating func json(depth: Int = 0) -> String {
     switch below(depth > 4 ? 5 : 7) {
     case 0: return element(of: ["true", "false", "null"])
     case 1: return "\(Int64(truncatingIfNeeded: next()) >> Int64(below(63)))"
@@ -33,7 +33,7 @@ extension Random {
 
   private mutating func comma() -> String { element(of: [",", ", ", " ,  ", "\t,"]) }
 
-  public mutating func jsonString() -> String {
+  package mutating func jsonString() -> String {
     let pieces = [
       "a", "key", "0123456789abcdef", "é", "水", "🌊", "\\n", "\\\"", "\\\\", "\\/", "\\u0000",
       "\\u00e9", "\\ud83c\\udf0a", " ", "\u{7f}", "\u{2028}",
@@ -42,7 +42,7 @@ extension Random {
   }
 
   /// Returns a record value of at most 500 bytes: random JSON, or a value at the boundary between varint sizes.
-  public mutating func value() -> String {
+  package mutating func value() -> String {
     guard oneIn(3) else {
       let json = json()
       return json.utf8.count <= 500 ? json : "[]"

@@ -3,7 +3,7 @@ import Glibc
 
 /// Returns an unused port that stays reserved while this process runs. It is below the ephemeral range, so that no
 /// outgoing connection can get it.
-public func heldPort() -> UInt16 {
+package func heldPort() -> UInt16 {
   while true {
     let port = UInt16.random(in: 10_000..<32_000)
     let holder = socket(AF_INET, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)

@@ -3,14 +3,14 @@ import NIOCore
 import Wire
 
 /// A record with all optional attributes.
-public struct Sample: Equatable, Sendable {
-  public var value: [UInt8]
-  public var key: [UInt8]?
+package struct Sample: Equatable, Sendable {
+  package var value: [UInt8]
+  package var key: [UInt8]?
   /// Alternating names and values.
-  public var headers: [[UInt8]] = []
-  public var contentType: [UInt8]?
+  package var headers: [[UInt8]] = []
+  package var contentType: [UInt8]?
 
-  public init(
+  package init(
     _ value: String, key: String? = nil, headers: [String] = [], contentType: String? = nil
   ) {
     self.value = Array(value.utf8)
@@ -19,7 +19,7 @@ public struct Sample: Equatable, Sendable {
     self.contentType = contentType.map { Array($0.utf8) }
   }
 
-  public init(_ record: RecordView) {
+  package init(_ record: RecordView) {
     value = Array(record.value)
     key = record.key.map { Array($0) }
     contentType = record.contentType.map { Array($0) }
@@ -27,9 +27,9 @@ public struct Sample: Equatable, Sendable {
   }
 
   /// Whether the record is JSON without other attributes.
-  public var isPlain: Bool { key == nil && headers.isEmpty && contentType == nil }
+  package var isPlain: Bool { key == nil && headers.isEmpty && contentType == nil }
 
-  public func add(to builder: inout FrameBuilder) {
+  package func add(to builder: inout FrameBuilder) {
     // The slices below point into this one buffer.
     let store = value + (key ?? []) + (contentType ?? []) + headers.joined()
     store.withUnsafeBytes { bytes in
@@ -52,15 +52,15 @@ public struct Sample: Equatable, Sendable {
 }
 
 /// A frame together with the records and options that it was built from.
-public struct SampleFrame: Sendable {
-  public let frame: Frame
-  public let samples: [Sample]
+package struct SampleFrame: Sendable {
+  package let frame: Frame
+  package let samples: [Sample]
   /// The frame before sealing.
-  public let draft: FrameDraft
+  package let draft: FrameDraft
 }
 
 extension Random {
-  public mutating func sample() -> Sample {
+  package mutating func sample() -> Sample {
     var sample = Sample(value())
     if oneIn(2) { return sample }
     if oneIn(2) { sample.key = bytes(below(20)) }
@@ -73,12 +73,12 @@ extension Random {
   }
 
   /// Generates a frame with a few records. In half of the frames, all records are plain.
-  public mutating func samples() -> [Sample] {
+  package mutating func samples() -> [Sample] {
     let isPlain = oneIn(2)
     return (0...below(5)).map { _ in isPlain ? Sample(value()) : sample() }
   }
 
-  public mutating func extras() -> FrameExtras {
+  package mutating func extras() -> FrameExtras {
     let producer =
       oneIn(2) ? ProducerStamp(id: jsonString(), epoch: anySize(), sequence: anySize()) : nil
     let key = oneIn(2) ? jsonString() : nil
@@ -87,11 +87,11 @@ extension Random {
     return FrameExtras(producer: producer, idempotencyKey: key, digest: digest)
   }
 
-  public mutating func annex() -> ByteBuffer? {
+  package mutating func annex() -> ByteBuffer? {
     oneIn(2) ? nil : ByteBuffer(bytes: bytes(below(40)))
   }
 
-  public mutating func draft(
+  package mutating func draft(
     _ samples: [Sample], extras: FrameExtras = .none, annex: ByteBuffer? = nil
   ) -> FrameDraft {
     var builder = FrameBuilder(extras: extras, valuesBytesHint: below(1000))
@@ -99,7 +99,7 @@ extension Random {
     return builder.finish(annex: annex)
   }
 
-  public mutating func frame(
+  package mutating func frame(
     _ samples: [Sample], extras: FrameExtras = .none, annex: ByteBuffer? = nil
   ) -> Frame {
     draft(samples, extras: extras, annex: annex).seal(
@@ -108,7 +108,7 @@ extension Random {
   }
 
   /// Generates consecutive frames of one shard. Some have the same timestamp.
-  public mutating func frames(_ count: Int, from start: Offset = .zero) -> [SampleFrame] {
+  package mutating func frames(_ count: Int, from start: Offset = .zero) -> [SampleFrame] {
     var frames: [SampleFrame] = []
     var time: Int64 = 1_767_225_600_000
     for _ in 0..<count {
@@ -125,7 +125,7 @@ extension Random {
 }
 
 extension FrameDraft {
-  public var sealedAtZero: Frame {
+  package var sealedAtZero: Frame {
     seal(
       shard: ShardID(1), baseOffset: .zero, epoch: Epoch(1), timestamp: Timestamp(milliseconds: 0))
   }

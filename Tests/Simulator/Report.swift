@@ -1,18 +1,18 @@
 // The result of a simulation, printed as one line on success and with the end of the trace on a violation.
 
-public struct Outcome: Sendable {
-  public var seed: UInt64
+package struct Outcome: Sendable {
+  package var seed: UInt64
   /// The `make sim` arguments other than the seed that reproduce the run, each preceded by a space.
-  public var options: String
-  public var violation: Violation?
-  public var steps: Int
-  public var traceHash: UInt64
-  public var traceLines: Int
+  package var options: String
+  package var violation: Violation?
+  package var steps: Int
+  package var traceHash: UInt64
+  package var traceLines: Int
   /// The last lines of the trace, for debugging a violation.
-  public var lastLines: [String]
-  public var counts: Counts
+  package var lastLines: [String]
+  package var counts: Counts
 
-  public var report: String {
+  package var report: String {
     let trace = "trace \(String(traceHash, radix: 16)) of \(traceLines) lines"
     guard let violation else { return "seed \(seed): ok, \(steps) steps, \(trace), \(counts)" }
     return """
@@ -26,68 +26,68 @@ public struct Outcome: Sendable {
 }
 
 /// Counts of what happened in one or more simulations. They reveal a run that exercised nothing.
-public struct Counts: Sendable, CustomStringConvertible {
-  public var acknowledged = 0
-  public var duplicates = 0
-  public var refused = 0
+package struct Counts: Sendable, CustomStringConvertible {
+  package var acknowledged = 0
+  package var duplicates = 0
+  package var refused = 0
   /// Appends that ended with an unknown outcome.
-  public var undecided = 0
-  public var recordsRead = 0
-  public var recordsFollowed = 0
-  public var liveSwitches = 0
-  public var trims = 0
-  public var finds = 0
-  public var crashes = 0
-  public var opensFailed = 0
-  public var streamsDeleted = 0
-  public var subscriptions = 0
+  package var undecided = 0
+  package var recordsRead = 0
+  package var recordsFollowed = 0
+  package var liveSwitches = 0
+  package var trims = 0
+  package var finds = 0
+  package var crashes = 0
+  package var opensFailed = 0
+  package var streamsDeleted = 0
+  package var subscriptions = 0
   /// Records delivered to consumers, and how many of those were redeliveries.
-  public var delivered = 0
-  public var redelivered = 0
-  public var settled = 0
-  public var stale = 0
+  package var delivered = 0
+  package var redelivered = 0
+  package var settled = 0
+  package var stale = 0
   /// Cancelled pulls, deliveries returned because their response was lost, and closed connections.
-  public var cancelled = 0
-  public var returned = 0
-  public var closed = 0
+  package var cancelled = 0
+  package var returned = 0
+  package var closed = 0
   /// Webhook delivery attempts.
-  public var attempts = 0
-  public var deadLetters = 0
-  public var seeks = 0
-  public var replays = 0
-  public var statusChecks = 0
+  package var attempts = 0
+  package var deadLetters = 0
+  package var seeks = 0
+  package var replays = 0
+  package var statusChecks = 0
   /// Connector runs that started, and records that were committed together with their state.
-  public var runs = 0
-  public var committed = 0
+  package var runs = 0
+  package var committed = 0
   /// Input records of continuous queries whose results were checked.
-  public var queried = 0
+  package var queried = 0
   /// Batches of erasures, and calls of `removeTrimmed`, that were reported as done.
-  public var erasureBatches = 0
-  public var trimsRemoved = 0
-  public var corruptOpened = 0
-  public var corruptRejected = 0
+  package var erasureBatches = 0
+  package var trimsRemoved = 0
+  package var corruptOpened = 0
+  package var corruptRejected = 0
   /// Cluster events: drains, pauses, partitions, lost responses, and notifications of shard moves.
-  public var drains = 0
-  public var pauses = 0
-  public var cuts = 0
-  public var responsesLost = 0
-  public var moves = 0
+  package var drains = 0
+  package var pauses = 0
+  package var cuts = 0
+  package var responsesLost = 0
+  package var moves = 0
   /// Requests that the bucket served.
-  public var objectsStored = 0
-  public var objectReads = 0
-  public var objectsDeleted = 0
+  package var objectsStored = 0
+  package var objectReads = 0
+  package var objectsDeleted = 0
   /// Changes of tier entries that committed an object, and that recorded the eviction of retained records.
-  public var uploads = 0
-  public var evictions = 0
+  package var uploads = 0
+  package var evictions = 0
   /// Changes of tier entries that committed merged objects.
-  public var merges = 0
+  package var merges = 0
   /// Removals that a store reported as done, relocations that were committed, and retired pools that were deleted.
-  public var logRemovals = 0
-  public var relocations = 0
-  public var poolsDeleted = 0
-  public init() {}
+  package var logRemovals = 0
+  package var relocations = 0
+  package var poolsDeleted = 0
+  package init() {}
 
-  public var description: String {
+  package var description: String {
     var text =
       "\(acknowledged) appends acknowledged, \(duplicates) duplicates, \(refused) rejected, "
       + "\(undecided) unknown; \(recordsRead) records read, \(recordsFollowed) followed after "
@@ -125,7 +125,7 @@ public struct Counts: Sendable, CustomStringConvertible {
     return text
   }
 
-  public static func += (sum: inout Counts, other: Counts) {
+  package static func += (sum: inout Counts, other: Counts) {
     for part: WritableKeyPath<Counts, Int> in [
       \.acknowledged, \.duplicates, \.refused, \.undecided, \.recordsRead, \.recordsFollowed,
       \.liveSwitches, \.trims, \.finds, \.crashes, \.opensFailed, \.streamsDeleted,

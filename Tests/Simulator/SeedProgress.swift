@@ -3,7 +3,7 @@ import Engine
 import Glibc
 
 /// Prints nothing if there is only one seed.
-public struct SeedProgress<Totals: CustomStringConvertible> {
+package struct SeedProgress<Totals: CustomStringConvertible> {
   private static var interval: Duration { .seconds(5) }
   private let count: UInt64
   private let began = SystemTime().monotonic
@@ -11,13 +11,13 @@ public struct SeedProgress<Totals: CustomStringConvertible> {
   private var done: UInt64 = 0
   private var totals: Totals
 
-  public init(count: UInt64, totals: Totals) {
+  package init(count: UInt64, totals: Totals) {
     self.count = count
     self.totals = totals
   }
 
   /// Counts a completed seed, and lets `change` update the totals.
-  public mutating func add(_ change: (inout Totals) -> Void) {
+  package mutating func add(_ change: (inout Totals) -> Void) {
     done += 1
     change(&totals)
     guard count > 1, SystemTime().monotonic - reportedAt >= Self.interval else { return }
@@ -26,7 +26,7 @@ public struct SeedProgress<Totals: CustomStringConvertible> {
     fflush(nil)
   }
 
-  public func end() {
+  package func end() {
     if count > 1 { print("\(count) seeds passed in \(seconds) s: \(totals)") }
   }
 

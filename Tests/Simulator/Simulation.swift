@@ -2,11 +2,11 @@
 import Engine
 import Wire
 
-public final class Simulation {
+package final class Simulation {
   /// The default run length, which covers several restarts and takes at most about a second.
-  public static let stepsDefault = 6_000
+  package static let stepsDefault = 6_000
   /// The shorter run length used by unit tests.
-  public static let stepsInTests = 2_500
+  package static let stepsInTests = 2_500
   /// Seeds that are a multiple of this number test connectors.
   private static let connectorsEvery: UInt64 = 4
   /// Seeds that leave a remainder of 2 when divided by this number test continuous queries and views.
@@ -71,7 +71,7 @@ public final class Simulation {
 
   /// - Parameter bug: A bug to plant, to prove that the simulation detects it.
   /// - Parameter isTiered: Whether the server has a bucket, which most streams then use.
-  public init(seed: UInt64, trace: Trace, bug: PlantedBug? = nil, isTiered: Bool = false) {
+  package init(seed: UInt64, trace: Trace, bug: PlantedBug? = nil, isTiered: Bool = false) {
     self.seed = seed
     random = Random(seed: seed)
     world = World(seed: seed, trace: trace)
@@ -177,7 +177,7 @@ public final class Simulation {
   // MARK: Running
 
   /// Runs clients and faults for about `steps` steps. Then stops the faults, and checks that every operation completes.
-  public func run(steps: Int) -> Outcome {
+  package func run(steps: Int) -> Outcome {
     world.note("seed \(seed)")
     scheduleRateChange()
     let stepsMax = 400 + steps / 5
@@ -458,7 +458,7 @@ public final class Simulation {
 
   /// Calls `run`, and then `trials` times flips a bit or truncates a file in a copy of the stored data. Checks that the
   /// server either reports the corruption or returns correct data.
-  public func runWithCorruption(steps: Int, trials: Int) -> Outcome {
+  package func runWithCorruption(steps: Int, trials: Int) -> Outcome {
     let outcome = run(steps: steps)
     guard outcome.violation == nil else { return outcome }
     let sound = machine

@@ -3,8 +3,8 @@
 # acceptance tests (Tests/AcceptanceTests/transport/test_smuggling.py).
 set -euo pipefail
 cd "$(dirname "$0")"
-swift build -c release >&2
-program=$(swift build -c release --show-bin-path)/HTTP1Bench
+swift build -c release --package-path ../.. --product HTTP1Bench >&2
+program=$(swift build -c release --package-path ../.. --show-bin-path)/HTTP1Bench
 case "${1:-times}" in
   times) "$program" times ;;
   verdicts)

@@ -1,25 +1,25 @@
 // Exports the commands that talk to a server over HTTP to the `millrace` executable.
 import ArgumentParser
 
-public enum ClientCommands {
+package enum ClientCommands {
   /// The environment variables that these commands read.
-  public static let variables = ["MILLRACE_URL", "MILLRACE_TOKEN", "MILLRACE_PROFILE"]
+  package static let variables = ["MILLRACE_URL", "MILLRACE_TOKEN", "MILLRACE_PROFILE"]
 
-  public static var records: [any ParsableCommand.Type] {
+  package static var records: [any ParsableCommand.Type] {
     [
       AppendCommand.self, ReadCommand.self, TailCommand.self, ConsumeCommand.self,
       ForwardCommand.self, SQLCommand.self, CaptureCommand.self,
     ]
   }
 
-  public static var resources: [any ParsableCommand.Type] {
+  package static var resources: [any ParsableCommand.Type] {
     [
       StreamsCommand.self, SubscriptionsCommand.self, InboxesCommand.self, QueriesCommand.self,
       ViewsCommand.self, ConnectorsCommand.self, TicketsCommand.self, ProfilesCommand.self,
     ]
   }
 
-  public static var operation: [any ParsableCommand.Type] {
+  package static var operation: [any ParsableCommand.Type] {
     [
       StatusCommand.self, WhoamiCommand.self, ProblemsCommand.self, BackupCommand.self,
       ErasureListCommand.self, BenchCommand.self,
@@ -27,7 +27,7 @@ public enum ClientCommands {
   }
 
   /// The token commands that always use HTTP. The first one, `list`, is the default.
-  public static var tokens: [any ParsableCommand.Type] {
+  package static var tokens: [any ParsableCommand.Type] {
     [
       TokensList.self, ShowCommand<TokenKind>.self, TokensResources.self, TokensChange.self,
       TokensRotate.self,

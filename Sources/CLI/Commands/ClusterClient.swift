@@ -2,24 +2,24 @@
 import ArgumentParser
 import Wire
 
-public struct ClusterClientOptions: ParsableArguments {
+package struct ClusterClientOptions: ParsableArguments {
   @OptionGroup(title: "Server (any node of the cluster)") var serverOptions: ServerOptions
   @Option(help: ArgumentHelp("Same as --client-cert.", valueName: "PATH")) var cert: String?
   @Option(help: ArgumentHelp("Same as --client-key.", valueName: "PATH")) var key: String?
 
-  public init() {}
+  package init() {}
 
   /// Whether a flag selects a server.
   package var isGiven: Bool { serverOptions.isGiven }
 }
 
 /// Every method prints its error and throws an `ExitCode`: 1 if a node rejected an operation, and otherwise 2.
-public struct ClusterClient {
+package struct ClusterClient {
   private let client: Client
   private let isOperation: Bool
 
   /// - Parameter isOperation: false for `cluster status`, whose exit code 1 means that the cluster has a problem.
-  public init(_ options: ClusterClientOptions, isOperation: Bool) throws {
+  package init(_ options: ClusterClientOptions, isOperation: Bool) throws {
     var serverOptions = options.serverOptions
     serverOptions.tls.clientCert = serverOptions.tls.clientCert ?? options.cert
     serverOptions.tls.clientKey = serverOptions.tls.clientKey ?? options.key
@@ -27,7 +27,7 @@ public struct ClusterClient {
     client = Client(try Self.reporting(isOperation: false, serverOptions.server))
   }
 
-  public func cluster() throws -> JSONValue {
+  package func cluster() throws -> JSONValue {
     try reporting { () throws(CommandError) in
       try client.json(
         ClientRequest("GET", ClientRequest.path("cluster"), query: [("unreadable", "true")]))
@@ -43,27 +43,28 @@ public struct ClusterClient {
     return try reporting { () throws(CommandError) in try client.json(request) }
   }
 
-  public func nodes() throws -> [JSONValue] {
+  package func nodes() throws -> [JSONValue] {
     try reporting { () throws(CommandError) in
       try client.list(ClientRequest.path("cluster", "nodes"))
     }
   }
 
-  public func send(_ action: String, to node: String) throws {
+  package func send(_ action: String, to node: String) throws {
     let path = ClientRequest.path("cluster", "nodes", "\(node):\(action)")
     _ = try reporting { () throws(CommandError) in
       try client.json(ClientRequest("POST", path, isIdempotent: true))
     }
   }
 
-  package func enablePools() throws {
+  /// Runs an action on the whole cluster, such as `enable-pools`.
+  package func perform(_ action: String) throws {
     _ = try reporting { () throws(CommandError) in
       try client.json(
-        ClientRequest("POST", ClientRequest.path("cluster:enable-pools"), isIdempotent: true))
+        ClientRequest("POST", ClientRequest.path("cluster:\(action)"), isIdempotent: true))
     }
   }
 
-  public func wait(_ duration: Duration) throws {
+  package func wait(_ duration: Duration) throws {
     try reporting { () throws(CommandError) in try client.wait(duration) }
   }
 

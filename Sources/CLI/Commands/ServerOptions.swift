@@ -26,7 +26,7 @@ struct TLSOptions: ParsableArguments {
 }
 
 /// The flags of every command that talks to a server.
-public struct ServerOptions: ParsableArguments {
+package struct ServerOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
@@ -56,13 +56,13 @@ public struct ServerOptions: ParsableArguments {
 
   @OptionGroup var tls: TLSOptions
 
-  public init() {}
+  package init() {}
 
   /// Whether a flag selects a server.
-  public var isGiven: Bool { url != nil || profile != nil }
+  package var isGiven: Bool { url != nil || profile != nil }
 
   /// Whether flags, environment variables or the default profile select a server.
-  public var namesServer: Bool {
+  package var namesServer: Bool {
     if isGiven || EnvironmentVariables["MILLRACE_URL"] != nil
       || EnvironmentVariables["MILLRACE_PROFILE"] != nil
     {
@@ -91,7 +91,7 @@ public struct ServerOptions: ParsableArguments {
   }
 
   /// Warns about the credentials that were given to a command that sends no request.
-  public func warnUnused(because reason: String) {
+  package func warnUnused(because reason: String) {
     Messages.ignored(
       [
         "--token": token != nil, "--cacert": tls.cacert != nil,

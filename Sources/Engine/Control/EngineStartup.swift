@@ -8,7 +8,7 @@ extension Engine {
   ///   - log: A log store that was opened with `contents.liveShards`.
   ///   - lanes: Every executor that `log` assigns to a shard.
   ///   - cluster: The configuration if several nodes share `meta` and `log`.
-  public static func open(
+  package static func open(
     _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
     lanes: [any Executor], settings: EngineSettings, cluster: ClusterConfiguration? = nil,
     on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
@@ -39,6 +39,7 @@ extension Engine {
         for lane in lanes { RetentionSweeper(engine, on: lane).schedule() }
         if let cluster = engine.services.cluster {
           engine.followCatalog()
+          engine.catalog.layout.follow()
           PlacementMonitor(engine: engine, cluster: cluster).start()
           for lane in lanes { lane.execute { IdleShardOpener(engine, on: lane).schedule() } }
         }
@@ -46,27 +47,10 @@ extension Engine {
         if !settings.keepsExpiredData { ExpirySweeper.start(in: engine) }
         ErasureDriver.start(in: engine)
         SubscriptionCleanup(engine).start()
-        let mayUseFeatures = (log.base as? any RecoveredWriteStates)?.hadWriteStates ?? true
-        engine.catalog.features.start(on: lanes[0], logsMayUseFeatures: mayUseFeatures) {
-          [weak engine] executor, then in
-          guard let engine else { return then(.stopping) }
-          engine.catalog.catchUp(on: executor, then: then)
-        }
         engine.startPurgingTombstones()
         reply(.success(engine))
       }
     }
     CatalogContents.claimEpoch(meta, on: executor, reply: claimed)
-  }
-
-  @available(*, deprecated, renamed: "open(_:meta:log:time:lanes:settings:cluster:on:reply:)")
-  public static func open(
-    _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
-    lanes: [any Executor], settings: EngineSettings, seat: ClusterConfiguration?,
-    on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
-  ) {
-    open(
-      contents, meta: meta, log: log, time: time, lanes: lanes, settings: settings, cluster: seat,
-      on: executor, reply: reply)
   }
 }

@@ -2,30 +2,30 @@
 import Wire
 
 /// Conditions for an append, in addition to the frame's own deduplication metadata.
-public struct AppendCondition: Sendable, Equatable {
+package struct AppendCondition: Sendable, Equatable {
   /// The append succeeds only if the shard's tail is this offset.
-  public var expectedTail: Offset?
+  package var expectedTail: Offset?
   /// Rejects a skipped sequence number. Appends to a shard's own URL set this.
-  public var refusesGap: Bool
+  package var refusesGap: Bool
   /// The requests of the same producer that this one briefly waits for, or nil if it does not wait.
-  public var order: ProducerOrder?
+  package var order: ProducerOrder?
   /// The monotonic time at which the wait for `order` ends, or nil before it has started.
   var waitsUntil: Duration?
   /// The monotonic time after which the append must not start, because the client has stopped waiting.
-  public var deadline: Duration?
+  package var deadline: Duration?
   /// Whether the producer's sequence numbers must start at 0 in each epoch and have no gaps. Any number that was used
   /// is then a duplicate, whatever its body. Requires the order `.next`.
   package var isStrict = false
-  public init(expectedTail: Offset? = nil, refusesGap: Bool = false, deadline: Duration? = nil) {
+  package init(expectedTail: Offset? = nil, refusesGap: Bool = false, deadline: Duration? = nil) {
     self.expectedTail = expectedTail
     self.refusesGap = refusesGap
     self.deadline = deadline
   }
-  public static let none = AppendCondition()
+  package static let none = AppendCondition()
 }
 
 /// Identifies the request of the same producer that must precede this one in a shard.
-public enum ProducerOrder: Sendable, Equatable {
+package enum ProducerOrder: Sendable, Equatable {
   /// The request with the previous sequence number.
   case next
   /// Like `next`, but numbers may be skipped: a wide gap at once, and a narrow one after a timeout.
@@ -35,26 +35,26 @@ public enum ProducerOrder: Sendable, Equatable {
 }
 
 /// The offsets of a durable batch.
-public struct Appended: Sendable, Equatable {
-  public var offsets: Range<Offset>
+package struct Appended: Sendable, Equatable {
+  package var offsets: Range<Offset>
   /// Whether the batch had already been appended at these offsets.
-  public var isDuplicate: Bool
+  package var isDuplicate: Bool
   /// The shard's tail, if it is closed.
   package var finalTail: Offset?
   /// For a strict producer's duplicate: its highest sequence number. `offsets` are those of that batch.
   package var highestSequence: UInt64?
-  public init(offsets: Range<Offset>, isDuplicate: Bool) {
+  package init(offsets: Range<Offset>, isDuplicate: Bool) {
     self.offsets = offsets
     self.isDuplicate = isDuplicate
   }
 }
 
 /// The position of a producer's latest batch in a shard.
-public struct ProducerPlace: Sendable, Equatable {
-  public var epoch: UInt64
-  public var sequence: UInt64
-  public var offsets: Range<Offset>
-  public init(epoch: UInt64, sequence: UInt64, offsets: Range<Offset>) {
+package struct ProducerPlace: Sendable, Equatable {
+  package var epoch: UInt64
+  package var sequence: UInt64
+  package var offsets: Range<Offset>
+  package init(epoch: UInt64, sequence: UInt64, offsets: Range<Offset>) {
     self.epoch = epoch
     self.sequence = sequence
     self.offsets = offsets
@@ -62,9 +62,9 @@ public struct ProducerPlace: Sendable, Equatable {
 }
 
 /// Whether a failed append took effect.
-public enum Applied: String, Sendable { case no, maybe, yes }
+package enum Applied: String, Sendable { case no, maybe, yes }
 
-public enum AppendError: Error, Sendable, Equatable {
+package enum AppendError: Error, Sendable, Equatable {
   case tailMoved(tail: Offset)
   case sequenceReused
   case sequenceTooOld(oldest: UInt64)
@@ -79,12 +79,22 @@ public enum AppendError: Error, Sendable, Equatable {
   case tooLarge(bytes: Int, bytesMax: Int)
   /// Another node owns the shard. Nothing was appended.
   case fenced
+  /// The shard is closed, and accepts no more records.
+  case closed(tail: Offset)
+  /// The `Stream-Seq` does not sort after the shard's latest one.
+  case streamSequenceStale
+  /// A strict producer began a new epoch with a sequence number other than 0.
+  case epochStartsAboveZero
+  /// Another store has taken over the bucket. Nothing was appended.
+  case storeReplaced
   /// The write queue is full. The caller should retry shortly.
   case busy
   case diskFull
   case device(String, applied: Applied)
   /// The shard's owner was unreachable or did not respond.
   case unavailable(String, applied: Applied)
+  /// A read or search needs the bucket, which failed.
+  case bucket(String)
   /// The stream was deleted. Nothing was appended.
   case gone
   /// The Engine is stopping. Nothing was appended.
@@ -93,11 +103,11 @@ public enum AppendError: Error, Sendable, Equatable {
 
 extension AppendError {
   /// Whether a deduplication table is full. `Shard.roomAt` gives the time at which it has capacity again.
-  public var isForWantOfRoom: Bool { self == .producersFull || self == .idempotencyFull }
+  package var isForWantOfRoom: Bool { self == .producersFull || self == .idempotencyFull }
 }
 
-public typealias AppendReply = @Sendable (Result<Appended, AppendError>) -> Void
-public typealias ClaimReply = @Sendable (Result<ProducerPlace?, AppendError>) -> Void
+package typealias AppendReply = @Sendable (Result<Appended, AppendError>) -> Void
+package typealias ClaimReply = @Sendable (Result<ProducerPlace?, AppendError>) -> Void
 
 extension AppendError {
   package init(_ error: LogError, applied: Applied) {
@@ -108,6 +118,8 @@ extension AppendError {
     case .damaged(let file, let position, let what):
       self = .device("\(file) is corrupt at byte \(position): \(what)", applied: applied)
     case .lost(let what): self = .unavailable(what, applied: applied)
+    case .bucket(let reason):
+      self = applied == .no ? .bucket(reason) : .unavailable(error.reason, applied: applied)
     case .gone: self = .gone
     }
   }

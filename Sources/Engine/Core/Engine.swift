@@ -2,25 +2,25 @@
 import Synchronization
 import Wire
 
-public struct EngineSettings: Sendable {
-  public var shardLimits = ShardLimits()
-  public var catalogLimits = CatalogLimits()
+package struct EngineSettings: Sendable {
+  package var shardLimits = ShardLimits()
+  package var catalogLimits = CatalogLimits()
   /// How often the Engine checks for records that have exceeded their retention.
-  public var retentionInterval = Duration.seconds(10)
+  package var retentionInterval = Duration.seconds(10)
   /// The number of streams that one retention job checks, so that a sweep never blocks a lane for long.
-  public var retentionSlice = 500
-  public var subscriptions = SubscriptionTuning()
+  package var retentionSlice = 500
+  package var subscriptions = SubscriptionTuning()
   /// Receives messages for the server's log, on any thread.
-  public var notice: @Sendable (String) -> Void = { _ in }
+  package var notice: @Sendable (String) -> Void = { _ in }
   /// Runs a long computation without blocking an executor. The default runs it synchronously.
-  public var background: @Sendable (@escaping @Sendable () -> Void) -> Void = { $0() }
+  package var background: @Sendable (@escaping @Sendable () -> Void) -> Void = { $0() }
   /// Replaces `background` for rebuilding tables of idempotency keys, which can take seconds.
   package var keyLoading: (@Sendable (@escaping @Sendable () -> Void) -> Void)?
   /// The most keys whose table is built on an event loop. This many take well under a millisecond.
   package var inlineKeysMax = 512
   /// Mixed into ack IDs. Set it to a random number in each process: a restored store repeats its epochs, so that ack
   /// IDs from after the backup would otherwise be issued again.
-  public var ackNonce: UInt32 = 0
+  package var ackNonce: UInt32 = 0
   /// Evaluates the filters of subscriptions and sinks. If it is nil, those with a filter deliver nothing.
   package var filters: (any FilterEvaluator)?
   /// How long an erasure waits for others to join its batch before its records are removed from storage.
@@ -33,12 +33,12 @@ public struct EngineSettings: Sendable {
   package var keepsExpiredData = false
   /// Suspends retention and expiry for tiered streams only, for as long as it returns true.
   package var keepsExpiredTiers: @Sendable () -> Bool = { false }
-  public init() {}
+  package init() {}
 }
 
 /// The one entry point that the other modules and embedding programs use. It is large because that interface is. A
 /// typical method looks up a resource and calls the type that does the work. New logic belongs in those types.
-public final class Engine: Sendable {
+package final class Engine: Sendable {
   package let catalog: Catalog
   package let meta: any MetaStore
   package let services: OwnerServices
@@ -65,7 +65,7 @@ public final class Engine: Sendable {
   package var idempotency: IdempotencyCoordinator { IdempotencyCoordinator(engine: self) }
 
   /// The epoch that this node claimed at startup.
-  public var epoch: Epoch { services.epoch }
+  package var epoch: Epoch { services.epoch }
 
   package init(
     _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
@@ -91,7 +91,7 @@ public final class Engine: Sendable {
     self.queryChanges = queryChanges
     catalog = Catalog(
       contents, meta: meta, maker: ShardFactory(log: log), index: cluster?.shards, time: time,
-      limits: settings.catalogLimits, cluster: cluster,
+      limits: settings.catalogLimits,
       streamRemoved: { stream in
         services.meters.streamsDeleted.wrappingAdd(1, ordering: .relaxed)
         for shard in stream.shards { services.remove(shard) }
@@ -101,10 +101,7 @@ public final class Engine: Sendable {
       },
       connectorChanged: { connectorChanges.announce($0, $1) },
       queryChanged: { queryChanges.announce($0, $1) })
-    if let store = log.base as? any KeyBlockStore {
-      services.keys.gateBlocks(of: store, with: catalog.features, on: lanes[0])
-      store.deferKeyLoading()
-    }
+    (log.base as? any KeyLoadingStore)?.deferKeyLoading()
   }
 
   /// Returns the shard's owner, and creates it if needed. Call it on the shard's executor.
@@ -127,7 +124,7 @@ public final class Engine: Sendable {
   // MARK: Streams
 
   /// Returns the current stream with this name. It is cheap, and any thread may call it.
-  public func stream(named name: String) -> Stream? { catalog.streams.entry(named: name) }
+  package func stream(named name: String) -> Stream? { catalog.streams.entry(named: name) }
 
   /// Whether another node has changed the stream, and this one could not load the change. The stream may have been
   /// recreated, in which case an append to its old log would be acknowledged and then lost.
@@ -136,24 +133,17 @@ public final class Engine: Sendable {
   }
 
   /// Returns up to `limit` streams that start with `prefix` and sort after `after`, in order of name.
-  public func streams(prefix: String, after: String?, limit: Int) -> [Stream] {
+  package func streams(prefix: String, after: String?, limit: Int) -> [Stream] {
     catalog.streams.entries(prefix: prefix, after: after, limit: limit)
   }
 
   // MARK: Records
 
   /// Appends `draft` to `shard`, and replies on `executor` once it is durable or has failed.
-  public func append(
+  package func append(
     _ draft: consuming FrameDraft, to shard: Shard, if condition: AppendCondition,
     on executor: any Executor, reply: @escaping AppendReply
   ) {
-    if draft.flags.changesWriteState || condition.isStrict, !catalog.features.isPinned(.lifecycle) {
-      let draft = draft
-      return whenLifecycleIsEnabled(on: executor) { [self] error in
-        if let error { return reply(.failure(error)) }
-        append(draft, to: shard, if: condition, on: executor, reply: reply)
-      }
-    }
     if let router {
       return router.append(draft, to: shard, if: condition, on: executor, reply: reply)
     }
@@ -184,7 +174,7 @@ public final class Engine: Sendable {
   ///
   /// The claim is kept only in memory, because writers with an older epoch do not outlive this process. If the shard
   /// moves, the claim must be repeated with the new owner.
-  public func claimProducer(
+  package func claimProducer(
     _ id: String, epoch: UInt64, in shard: Shard, on executor: any Executor,
     reply: @escaping ClaimReply
   ) {
@@ -198,7 +188,7 @@ public final class Engine: Sendable {
 
   /// Reads about `bytesMax` bytes of durable records. The result has at least one frame, which may start before `from`.
   /// Erased records keep their offsets, and `FrameChunk.forEachRecord` skips them.
-  public func read(
+  package func read(
     _ shard: Shard, from: Offset, bytesMax: Int, on executor: any Executor,
     reply: @escaping @Sendable (ReadOutcome) -> Void
   ) {
@@ -226,7 +216,7 @@ public final class Engine: Sendable {
   }
 
   /// Replies with the next range of offsets that may contain `key`, so that a filtered read can skip the others.
-  public func seek(
+  package func seek(
     _ key: KeyDigest, in shard: Shard, from: Offset, on executor: any Executor,
     reply: @escaping @Sendable (KeyRun) -> Void
   ) {
@@ -246,7 +236,7 @@ public final class Engine: Sendable {
   }
 
   /// Replies with the offset of the first record at or after `time`, or with the tail.
-  public func find(
+  package func find(
     _ time: Timestamp, in shard: Shard, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
   ) {
@@ -287,7 +277,7 @@ public final class Engine: Sendable {
 
   /// Deletes the records before `before`, which is capped at the tail, and replies with the new earliest offset.
   /// - Parameter deadline: The monotonic time until which an owner on another node is searched for.
-  public func trim(
+  package func trim(
     _ shard: Shard, before: Offset, until deadline: Duration? = nil, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, AppendError>) -> Void
   ) {
@@ -300,18 +290,18 @@ public final class Engine: Sendable {
   }
 
   /// The epoch of the shard's owner, as of the last `refresh`.
-  public func epoch(of shard: Shard) -> Epoch { services.cluster == nil ? epoch : shard.epoch }
+  package func epoch(of shard: Shard) -> Epoch { services.cluster == nil ? epoch : shard.epoch }
 
   /// Brings the tail, earliest offset and size of `shards` up to date with their owners. Calls `then` on `executor` or
   /// immediately, with an error if an owner was unreachable. On a single server, the values are always current.
-  public func refresh(
+  package func refresh(
     _ shards: [Shard], on executor: any Executor, then: @escaping @Sendable (AppendError?) -> Void
   ) {
     refresh(shards, within: nil, on: executor, then: then)
   }
 
   /// - Parameter maxWait: How long to search for an owner, or nil for the cluster's default.
-  public func refresh(
+  package func refresh(
     _ shards: [Shard], within maxWait: Duration?, on executor: any Executor,
     then: @escaping @Sendable (AppendError?) -> Void
   ) {
@@ -321,7 +311,7 @@ public final class Engine: Sendable {
 
   // MARK: Following
 
-  public enum FollowOutcome: Sendable {
+  package enum FollowOutcome: Sendable {
     /// `deliver` receives every committed chunk, starting at `Following.start`.
     case following(Following)
     /// The requested offset is not the tail. The caller must read up to `tail` first.
@@ -329,7 +319,7 @@ public final class Engine: Sendable {
     /// The shard was deleted, or the Engine is stopping.
     case gone
   }
-  public enum FollowEvent: Sendable {
+  package enum FollowEvent: Sendable {
     case records(FrameChunk)
     /// The last event. `gone` is true if the stream was deleted.
     case ended(gone: Bool)
@@ -337,7 +327,7 @@ public final class Engine: Sendable {
   /// Joins the live tail if it is exactly at `from`, so that a reader switches from storage without a gap. If `from` is
   /// nil, it joins at the current tail, which a reader of a busy shard might otherwise never reach. `deliver` runs on
   /// `executor` once per commit, in order, and never before `reply`.
-  public func follow(
+  package func follow(
     _ shard: Shard, from: Offset?, on executor: any Executor,
     deliver: @escaping @Sendable (FollowEvent) -> Void,
     reply: @escaping @Sendable (FollowOutcome) -> Void
@@ -361,41 +351,41 @@ public final class Engine: Sendable {
   package func beginStopping() { isStopping.store(true, ordering: .releasing) }
 
   /// The reason that appends are not accepted, or nil if they are.
-  public var unready: String? {
+  package var unready: String? {
     isStopping.load(ordering: .acquiring)
       ? "the server is shutting down" : services.cluster?.refusal ?? services.log.unready
   }
 
   /// Whether the store itself rejects writes, regardless of this node's state.
-  public var isStoreUnavailable: Bool { services.log.unready != nil }
+  package var isStoreUnavailable: Bool { services.log.unready != nil }
 
   /// Problems that need an operator's attention, although appends are accepted.
-  public var warnings: [String] { services.log.warnings + clock.warnings }
+  package var warnings: [String] { services.log.warnings + clock.warnings }
 
   /// Informational notices.
-  public var remarks: [String] { services.log.remarks }
+  package var remarks: [String] { services.log.remarks }
 
   /// Describes the limit behind a `diskFull` error and how to make room. Nil if that limit is the local disk.
-  public var storageLimit: String? { services.log.storageLimit }
+  package var storageLimit: String? { services.log.storageLimit }
 
   /// The largest frame that the store accepts.
-  public var frameBytesMax: Int { services.log.frameBytesMax }
+  package var frameBytesMax: Int { services.log.frameBytesMax }
 
   /// The servers that store the logs, or nil for the embedded store.
-  public var logServers: LogServers? { services.log.servers }
+  package var logServers: LogServers? { services.log.servers }
 }
 
 /// A subscription to a shard's live tail.
-public struct Following: Sendable {
+package struct Following: Sendable {
   /// The offset of the first record that is delivered.
-  public let start: Offset
+  package let start: Offset
   private let cancelFollowing: @Sendable () -> Void
 
-  public init(start: Offset, cancel: @escaping @Sendable () -> Void) {
+  package init(start: Offset, cancel: @escaping @Sendable () -> Void) {
     self.start = start
     cancelFollowing = cancel
   }
 
   /// Stops the events. Those that are in flight may still arrive.
-  public func cancel() { cancelFollowing() }
+  package func cancel() { cancelFollowing() }
 }

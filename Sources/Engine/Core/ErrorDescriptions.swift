@@ -2,7 +2,7 @@
 import Wire
 
 extension AppendError: CustomStringConvertible {
-  public var description: String {
+  package var description: String {
     switch self {
     case .tailMoved(let tail): "the shard's tail is \(tail)"
     case .sequenceReused: "the sequence number was already used with a different body"
@@ -18,6 +18,11 @@ extension AppendError: CustomStringConvertible {
     case .tooLarge(let bytes, let bytesMax):
       "the records need \(bytes) bytes in the log, but the limit is \(bytesMax)"
     case .fenced: "another node owns the shard"
+    case .closed(let tail): "the stream is closed at offset \(tail)"
+    case .streamSequenceStale: "the Stream-Seq is not greater than the previous one"
+    case .epochStartsAboveZero: "a new producer epoch must start with sequence number 0"
+    case .storeReplaced: "another store has taken over from this one"
+    case .bucket(let reason): LogError.bucket(reason).reason
     case .busy: "the write queue is full"
     case .diskFull: "the disk is full"
     case .device(let reason, _), .unavailable(let reason, _): reason
@@ -28,7 +33,7 @@ extension AppendError: CustomStringConvertible {
 }
 
 extension CatalogError: CustomStringConvertible {
-  public var description: String {
+  package var description: String {
     switch self {
     case .notFound: "the resource does not exist"
     case .alreadyExists: "the resource already exists"
@@ -43,28 +48,32 @@ extension CatalogError: CustomStringConvertible {
     case .streamReplaced(let name): "the stream \(name) was deleted"
     case .notWebhook: "the subscription is not a webhook"
     case .lastAdmin: "no token with the scope `admin` would remain"
-    case .limit(let reason), .failed(let reason, _): reason
+    case .nameInUse(let reason), .limit(let reason), .failed(let reason, _): reason
+    case .storeReplaced: AppendError.storeReplaced.description
     case .stopping: "the server is shutting down"
     }
   }
 }
 
 extension CatalogLoadError: CustomStringConvertible {
-  public var description: String {
+  package var description: String {
     switch self {
     case .store(let error): error.description
+    case .newerFormat(let version): StoreFormat.describeNewer(version)
     case .document(let key, let reason): "the catalog entry \(key) cannot be read: \(reason)"
     }
   }
 }
 
 extension SubscriptionError: CustomStringConvertible {
-  public var description: String {
+  package var description: String {
     switch self {
     case .notFound: "the subscription was deleted"
     case .streamReplaced: "the subscription's stream was deleted"
     case .stopping: "the server is shutting down"
     case .busy(let reason), .storage(let reason, _): reason
+    case .bucket(let reason):
+      "the stream cannot be searched at the moment: \(LogError.bucket(reason).reason)"
     case .tooManyConsumers(let max): "the subscription has reached its limit of \(max) consumers"
     case .wrongDelivery: "the subscription has a different delivery type"
     case .fenced: "another node owns the subscription"

@@ -31,7 +31,7 @@ package struct OwnerServices: Sendable {
   /// Returns an error if the store was replaced or `draft` is inconsistent. Readers trust a frame's metadata, so an
   /// encoding bug must not reach the log.
   func refusal(of draft: borrowing FrameDraft, for shard: Shard) -> AppendError? {
-    if replacement.rejectsAppends(to: shard) { return .rejected(.storeReplaced) }
+    if replacement.rejectsAppends(to: shard) { return .storeReplaced }
     do throws(FrameDamage) {
       try draft.check()
       return nil

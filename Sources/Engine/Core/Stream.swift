@@ -2,19 +2,19 @@
 import Wire
 
 /// The configuration of a stream.
-public struct StreamSpec: Sendable, Equatable {
-  public var shardCount: Int
-  public var retention: Retention
-  public var labels: [String: String]
-  public var limits: Limits
+package struct StreamSpec: Sendable, Equatable {
+  package var shardCount: Int
+  package var retention: Retention
+  package var labels: [String: String]
+  package var limits: Limits
   package var lifecycle = StreamLifecycle()
   /// Nil if the stream was never tiered.
   package var tier: TierPolicy?
-  /// The name of the token that created the stream. Nil if authentication was off, or before version 0.3.
+  /// The name of the token that created the stream. Nil if that is unknown.
   package var createdBy: String?
   /// Nil unless a source has declared them.
   package var columns: StreamColumns?
-  public init(
+  package init(
     shardCount: Int = 1, retention: Retention = Retention(age: .seconds(7 * 86_400), bytes: nil),
     labels: [String: String] = [:], limits: Limits = [:]
   ) {
@@ -26,58 +26,58 @@ public struct StreamSpec: Sendable, Equatable {
 }
 
 /// An optional field of a request. `.set(nil)` represents an explicit null.
-public enum Field<Value: Sendable & Equatable>: Sendable, Equatable {
+package enum Field<Value: Sendable & Equatable>: Sendable, Equatable {
   case absent
   case set(Value)
 }
 
 extension Field {
   /// Overwrites `value` if the field is set.
-  public func patch(_ value: inout Value) {
+  package func patch(_ value: inout Value) {
     if case .set(let wanted) = self { value = wanted }
   }
 }
 
 /// Collects the names of the request fields that differ from an existing resource.
-public struct FieldDifferences {
-  public var names: [String] = []
-  public init() {}
+package struct FieldDifferences {
+  package var names: [String] = []
+  package init() {}
 
-  public mutating func compare<Value>(_ field: Field<Value>, with value: Value, _ name: String) {
+  package mutating func compare<Value>(_ field: Field<Value>, with value: Value, _ name: String) {
     if case .set(let wanted) = field, wanted != value { names.append(name) }
   }
 }
 
 /// The stream fields of a request. PUT creates a stream with them or compares them, and PATCH applies them.
-public struct StreamFields: Sendable, Equatable {
-  public var shardCount: Field<Int> = .absent
-  public var retentionAge: Field<Duration?> = .absent
-  public var retentionBytes: Field<Int?> = .absent
+package struct StreamFields: Sendable, Equatable {
+  package var shardCount: Field<Int> = .absent
+  package var retentionAge: Field<Duration?> = .absent
+  package var retentionBytes: Field<Int?> = .absent
   /// For PUT, all labels. For PATCH, the labels to change, where nil removes one.
-  public var labels: Field<[String: String?]> = .absent
-  public var limits: Field<LimitChanges> = .absent
+  package var labels: Field<[String: String?]> = .absent
+  package var limits: Field<LimitChanges> = .absent
   package var lifecycle = LifecycleFields()
   /// The local window of a tiered stream, where nil turns tiering off.
   package var tierLocal: Field<Duration?> = .absent
   package var isTable: Field<Bool> = .absent
   /// Applies only to a new stream.
   package var createdBy: String?
-  public init() {}
+  package init() {}
 }
 
 /// A snapshot of a stream's catalog entry. An update creates a new instance that shares the shards.
-public final class Stream: Sendable {
-  public let name: String
+package final class Stream: Sendable {
+  package let name: String
   /// Distinguishes this stream from every earlier and later stream with the same name.
-  public let incarnation: UInt64
-  public let spec: StreamSpec
-  public let createdAt: Timestamp
+  package let incarnation: UInt64
+  package let spec: StreamSpec
+  package let createdAt: Timestamp
   /// The revision of the catalog entry, from which the ETag is derived.
-  public let revision: Revision
-  public let shards: [Shard]
+  package let revision: Revision
+  package let shards: [Shard]
   /// Nil if the stream has no limits.
-  public let quota: Quota?
-  public let restores: RestoreHistory
+  package let quota: Quota?
+  package let restores: RestoreHistory
   /// The view whose changes this stream holds. Nothing else may append to such a stream.
   package let view: ContinuousQuery?
   /// Keeps the current row of each key, if the stream is declared as a table.
@@ -89,7 +89,7 @@ public final class Stream: Sendable {
   /// Nil if the stream cannot contain erased records.
   package let erasures: StreamErasures?
 
-  public convenience init(
+  package convenience init(
     name: String, incarnation: UInt64, spec: StreamSpec, createdAt: Timestamp, revision: Revision,
     shards: [Shard], quota: Quota? = nil
   ) {
@@ -137,12 +137,12 @@ public final class Stream: Sendable {
   /// The view or table whose rows the stream's records add up to.
   package var rows: ContinuousQuery? { view ?? table }
 
-  public var version: EntryVersion {
+  package var version: EntryVersion {
     EntryVersion(incarnation: incarnation, revision: revision)
   }
 
   /// Returns the shard for a key hash. The hash space is divided into equal ranges.
-  public func shard(forKeyHash hash: UInt64) -> Shard {
+  package func shard(forKeyHash hash: UInt64) -> Shard {
     shards[KeyHash.shardIndex(of: hash, shardCount: shards.count)]
   }
 }

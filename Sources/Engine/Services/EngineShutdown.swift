@@ -68,7 +68,7 @@ struct EngineShutdown: Sendable {
 extension Engine {
   /// Rejects new appends and deliveries, finishes those in flight, ends the followers and closes the stores. Replies on
   /// `executor`.
-  public func stop(on executor: any Executor, reply: @escaping @Sendable () -> Void) {
+  package func stop(on executor: any Executor, reply: @escaping @Sendable () -> Void) {
     beginStopping()
     catalog.stop()
     clock.stop()

@@ -8,7 +8,7 @@ extension Engine {
   /// Requests up to `max` records and about `bytesMax` bytes, and waits up to `wait` for the first record. One record
   /// is returned even if it is larger. Replies once on `executor`, unless the ticket is cancelled first.
   @discardableResult
-  public func pull(
+  package func pull(
     _ subscription: Subscription, consumer: String, max countMax: Int, bytesMax: Int,
     wait: Duration, on executor: any Executor,
     reply: @escaping @Sendable (Result<Pulled, SubscriptionError>) -> Void
@@ -34,7 +34,7 @@ extension Engine {
   }
 
   /// Settles deliveries. Replies on `executor` when the result is durable, in the order ack, nak, extend, term.
-  public func settle(
+  package func settle(
     _ subscription: Subscription, _ settlement: Settlement, on executor: any Executor,
     reply: @escaping @Sendable (Result<[SettleStatus], SubscriptionError>) -> Void
   ) {
@@ -42,12 +42,12 @@ extension Engine {
   }
 
   /// Releases a delivery that never reached its consumer. Its records are available at once, and it is not counted.
-  public func giveBack(_ subscription: Subscription, _ lease: LeaseID) {
+  package func giveBack(_ subscription: Subscription, _ lease: LeaseID) {
     use(subscription) { $0.settlements.giveBack(lease) }
   }
 
   /// Adds a push consumer. `deliver` runs on `executor`, in order, and never before `reply`.
-  public func attach(
+  package func attach(
     _ subscription: Subscription, _ options: ConsumerOptions, on executor: any Executor,
     deliver: @escaping @Sendable (ConsumerEvent) -> Void,
     reply: @escaping @Sendable (Result<Attachment, SubscriptionError>) -> Void
@@ -59,7 +59,7 @@ extension Engine {
 
   // MARK: Status
 
-  public func status(
+  package func status(
     of subscription: Subscription, on executor: any Executor,
     reply: @escaping @Sendable (Result<SubscriptionStatus, SubscriptionError>) -> Void
   ) {
@@ -67,7 +67,7 @@ extension Engine {
   }
 
   /// Lists the consumers in the order of registration. `after` is the `next` value of the previous page.
-  public func consumers(
+  package func consumers(
     of subscription: Subscription, after: String?, limit: Int, on executor: any Executor,
     reply: @escaping @Sendable (Result<ListPage<ConsumerInfo, String>, SubscriptionError>) -> Void
   ) {
@@ -77,7 +77,7 @@ extension Engine {
   }
 
   /// Lists the leased records by shard and offset, followed by those of replays.
-  public func inFlight(
+  package func inFlight(
     of subscription: Subscription, after: String?, limit: Int, on executor: any Executor,
     reply:
       @escaping @Sendable (Result<ListPage<MessageInFlight, String>, SubscriptionError>)
@@ -89,7 +89,7 @@ extension Engine {
   }
 
   /// Lists the most recent dead letters and dropped records, oldest first.
-  public func deadLetters(
+  package func deadLetters(
     of subscription: Subscription, after: String?, limit: Int, on executor: any Executor,
     reply: @escaping @Sendable (Result<ListPage<DeadLetter, String>, SubscriptionError>) -> Void
   ) {
@@ -102,7 +102,7 @@ extension Engine {
 
   /// Moves the subscription to `target`, which makes all earlier deliveries stale. Replies with the new offset of each
   /// shard when the change is durable.
-  public func seek(
+  package func seek(
     _ subscription: Subscription, to target: SeekTarget, on executor: any Executor,
     reply: @escaping @Sendable (Result<[Offset], SubscriptionError>) -> Void
   ) {
@@ -119,7 +119,7 @@ extension Engine {
 
   /// Starts to redeliver records in addition to normal delivery. Replies when that is durable, with one replay for each
   /// shard that has matching records. `status` reports their progress.
-  public func replay(
+  package func replay(
     _ subscription: Subscription, _ request: ReplayRequest, on executor: any Executor,
     reply: @escaping @Sendable (Result<[SubscriptionStatus.Replay], SubscriptionError>) -> Void
   ) {

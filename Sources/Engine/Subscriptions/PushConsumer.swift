@@ -3,31 +3,31 @@ import EngineCore
 import Wire
 
 /// The settings of a push consumer.
-public struct ConsumerOptions: Sendable {
-  public enum Kind: String, Sendable { case pull, sse, webhook }
+package struct ConsumerOptions: Sendable {
+  package enum Kind: String, Sendable { case pull, sse, webhook }
   /// Webhook batching. A batch (unit) is settled as a whole, and its membership is journaled before it is delivered.
-  public struct Units: Sendable, Equatable {
-    public var recordsMax: Int
+  package struct Units: Sendable, Equatable {
+    package var recordsMax: Int
     /// How long an incomplete batch waits for more records.
-    public var linger: Duration
-    public init(recordsMax: Int, linger: Duration) {
+    package var linger: Duration
+    package init(recordsMax: Int, linger: Duration) {
       self.recordsMax = recordsMax
       self.linger = linger
     }
   }
   /// The name in the list of consumers. It does not need to be unique.
-  public var name: String
-  public var kind: Kind
+  package var name: String
+  package var kind: Kind
   /// The maximum number of records in flight. If it is nil, only the consumer's fair share applies.
-  public var share: Int?
+  package var share: Int?
   /// The maximum number of records in one delivery.
-  public var recordsMax = 100
+  package var recordsMax = 100
   /// The approximate maximum size of one delivery. A delivery always contains at least one record.
-  public var bytesMax = 1 << 20
-  public var units: Units?
+  package var bytesMax = 1 << 20
+  package var units: Units?
   /// The number of deliveries that the consumer accepts before it grants more credit.
-  public var credit: Int
-  public init(name: String, kind: Kind, share: Int? = nil, credit: Int) {
+  package var credit: Int
+  package init(name: String, kind: Kind, share: Int? = nil, credit: Int) {
     self.credit = credit
     self.name = name
     self.kind = kind
@@ -35,13 +35,15 @@ public struct ConsumerOptions: Sendable {
   }
 }
 
-public enum ConsumerEvent: Sendable {
+package enum ConsumerEvent: Sendable {
   case delivery(Delivery)
   /// The last event. The consumer's unsettled records are redelivered to other consumers.
   case ended(ConsumerEnd)
 }
 
-public enum ConsumerEnd: Sendable, Equatable {
+package enum ConsumerEnd: Sendable, Equatable {
+  /// The stream is closed and all of its records are settled.
+  case closed
   /// The subscription was deleted.
   case deleted
   /// The subscription's stream was deleted.
@@ -55,7 +57,7 @@ public enum ConsumerEnd: Sendable, Equatable {
 }
 
 /// A push consumer's handle to its subscription. The methods can be called from any thread.
-public struct Attachment: Sendable {
+package struct Attachment: Sendable {
   enum Command: Sendable {
     case credit(Int, newFirst: Bool)
     case more(Int)
@@ -71,17 +73,17 @@ public struct Attachment: Sendable {
 
   /// Sets the number of deliveries that the consumer accepts from now on.
   /// - Parameter newFirst: Whether records that were never delivered take priority over redeliveries.
-  public func credit(_ deliveries: Int, newFirst: Bool = false) {
+  package func credit(_ deliveries: Int, newFirst: Bool = false) {
     send(.credit(deliveries, newFirst: newFirst))
   }
 
   /// Increases the credit. A consumer that calls this once for each finished delivery never has more outstanding
   /// deliveries than its initial credit.
-  public func more(_ deliveries: Int) { send(.more(deliveries)) }
+  package func more(_ deliveries: Int) { send(.more(deliveries)) }
 
   /// Settles a whole delivery. Replies on the consumer's executor after the commit, or with `.stale` if the consumer no
   /// longer holds the lease.
-  public func settle(
+  package func settle(
     _ lease: LeaseID, _ verdict: DeliveryOutcome,
     reply: @escaping @Sendable (Result<SettleStatus, SubscriptionError>) -> Void = { _ in }
   ) {
@@ -89,21 +91,18 @@ public struct Attachment: Sendable {
   }
 
   /// Detaches the consumer and releases its unsettled records. A delivery that was already sent may still arrive.
-  public func close() { send(.close) }
+  package func close() { send(.close) }
 }
 
 /// A handle to cancel a pull request from any thread.
-public struct PullTicket: Sendable {
+package struct PullTicket: Sendable {
   let abandon: @Sendable () -> Void
   /// Suppresses the reply and releases any records that were leased for the request. After the reply this has no
   /// effect, so use `Engine.giveBack` instead.
-  public func cancel() { abandon() }
+  package func cancel() { abandon() }
 }
 
 extension ConsumerEnd {
-  /// The stream is closed and all of its records are settled. A new case would break exhaustive switches.
-  package static let closed = ConsumerEnd.failed("the stream is closed")
-
   init(_ error: SubscriptionError) {
     switch error {
     case .notFound: self = .deleted

@@ -2,51 +2,51 @@
 import Wire
 
 /// The operations of one settle request. Their statuses are returned in the order ack, nak, extend, term.
-public struct Settlement: Sendable, Equatable {
-  public struct Nak: Sendable, Equatable {
-    public var id: AckID
+package struct Settlement: Sendable, Equatable {
+  package struct Nak: Sendable, Equatable {
+    package var id: AckID
     /// Overrides the subscription's backoff.
-    public var delay: Duration?
-    public init(_ id: AckID, delay: Duration? = nil) {
+    package var delay: Duration?
+    package init(_ id: AckID, delay: Duration? = nil) {
       self.id = id
       self.delay = delay
     }
   }
-  public struct Extension: Sendable, Equatable {
-    public var id: AckID
+  package struct Extension: Sendable, Equatable {
+    package var id: AckID
     /// The new deadline, measured from now. It replaces the remaining time.
-    public var by: Duration
-    public init(_ id: AckID, by: Duration) {
+    package var by: Duration
+    package init(_ id: AckID, by: Duration) {
       self.id = id
       self.by = by
     }
   }
-  public struct Term: Sendable, Equatable {
-    public var id: AckID
-    public var reason: String
-    public init(_ id: AckID, reason: String) {
+  package struct Term: Sendable, Equatable {
+    package var id: AckID
+    package var reason: String
+    package init(_ id: AckID, reason: String) {
       self.id = id
       self.reason = reason
     }
   }
 
   /// Records that were processed and must not be redelivered.
-  public var ack: [AckID]
+  package var ack: [AckID]
   /// Records that failed and must be redelivered after a delay.
-  public var nak: [Nak]
+  package var nak: [Nak]
   /// Records that the consumer needs more time for.
-  public var extend: [Extension]
+  package var extend: [Extension]
   /// Records that must be dead-lettered without further retries.
-  public var term: [Term]
+  package var term: [Term]
 
-  public init(ack: [AckID] = [], nak: [Nak] = [], extend: [Extension] = [], term: [Term] = []) {
+  package init(ack: [AckID] = [], nak: [Nak] = [], extend: [Extension] = [], term: [Term] = []) {
     self.ack = ack
     self.nak = nak
     self.extend = extend
     self.term = term
   }
 
-  public var count: Int { ack.count + nak.count + extend.count + term.count }
+  package var count: Int { ack.count + nak.count + extend.count + term.count }
 }
 
 extension Settlement {
@@ -68,7 +68,7 @@ extension Settlement {
   }
 }
 
-public enum SettleStatus: String, Sendable {
+package enum SettleStatus: String, Sendable {
   /// The operation was applied. For ack and term, this status is returned only after the change is durable.
   case ok
   /// The delivery is no longer current: it was already settled, its deadline passed, or an earlier owner made it.
@@ -76,7 +76,7 @@ public enum SettleStatus: String, Sendable {
 }
 
 /// The outcome of a whole delivery, such as one webhook request. A unit is a batch of records that is retried as one.
-public enum DeliveryOutcome: Sendable, Equatable {
+package enum DeliveryOutcome: Sendable, Equatable {
   case delivered
   /// Redelivers the same records. If the attempt does not count as a failure, it does not count as a delivery either.
   case retry(after: Duration, countsAsFailure: Bool)

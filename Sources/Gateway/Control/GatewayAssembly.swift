@@ -24,7 +24,7 @@ private final class ControlState: Sendable {
 
 extension Gateway {
   /// - Parameter loopWatch: The same instance that the event loops' executors use.
-  public convenience init(
+  package convenience init(
     engine: Engine, configuration: GatewayConfiguration, clock: any TimeSource, logger: Logger,
     loopWatch: StallMonitor = StallMonitor(), otherMetrics: @escaping @Sendable () -> [MetricSample]
   ) {
@@ -45,15 +45,15 @@ extension Gateway {
   var liveStatements: TemporaryQuerySlots { control.liveStatements }
 
   /// Attaches the webhook runners that the webhook routes use.
-  public func attach(_ webhooks: Webhooks) { control.webhooks.withLock { $0 = webhooks } }
+  package func attach(_ webhooks: Webhooks) { control.webhooks.withLock { $0 = webhooks } }
   var attachedWebhooks: Webhooks? { control.webhooks.withLock { $0 } }
 
   /// Attaches the connector runtime that the connector routes use.
-  public func attach(_ connectors: Connectors) { control.connectors.withLock { $0 = connectors } }
+  package func attach(_ connectors: Connectors) { control.connectors.withLock { $0 = connectors } }
   var attachedConnectors: Connectors? { control.connectors.withLock { $0 } }
 
   /// Attaches the backup service. Without it, backup requests are rejected.
-  public func attach(_ backups: Backups) { attach(backupsFrom: backups) }
+  package func attach(_ backups: Backups) { attach(backupsFrom: backups) }
   package func attach(backupsFrom source: any BackupSource) {
     let service = BackupService(source, engine.meta)
     control.backups.withLock { $0 = service }
@@ -64,7 +64,7 @@ extension Gateway {
   }
 
   /// Attaches the cluster membership. Call this before serving requests. The default is a single node.
-  public func attach(_ cluster: any ClusterSource) {
+  package func attach(_ cluster: any ClusterSource) {
     control.clusterSource.withLock { $0 = cluster }
   }
   var cluster: any ClusterSource { control.clusterSource.withLock { $0 } }
@@ -74,7 +74,7 @@ extension Gateway {
   /// - Parameters:
   ///   - host: Handles calls from other nodes.
   ///   - home: Returns the node that owns a journal, like `Engine.home(of:)`.
-  public func attach(
+  package func attach(
     peers: PeerClients, host: any PeerHost, home: @escaping @Sendable (Shard) -> Engine.Home
   ) {
     attach(PeerServices(clients: peers, host: MonitoringPeerHost(self, next: host), home: home))

@@ -380,6 +380,9 @@ enum Routes {
       "POST", "/v1/cluster:enable-pools", "enablePools", async: ClusterHandlers.enablePools,
       needs: .cluster),
     Route(
+      "POST", "/v1/cluster:finish-upgrade", "finishUpgrade", async: ClusterHandlers.finishUpgrade,
+      needs: .cluster),
+    Route(
       "GET", "/v1/cluster/nodes", "listNodes", async: ClusterHandlers.nodes, .servesWhileStopping,
       needs: .cluster),
     Route(
@@ -460,7 +463,6 @@ enum Routes {
       "GET", "/millrace.js", "getJavaScriptClient", ConsolePage.client, .isStaticFile, needs: nil),
     Route("GET", "/", "home", ConsolePage.home, needs: nil),
     Route("GET", "/console", "console", ConsolePage.home, needs: nil),
-    Route("GET", "/console/tail.html", "tailPage", ConsolePage.home, needs: nil),
     Route("GET", "/console/{page}", "consolePage", ConsolePage.page, needs: nil),
     Route("GET", "/console/{page}/{name}", "consoleDetailPage", ConsolePage.page, needs: nil),
     Route(

@@ -2,27 +2,27 @@
 import NIOCore
 
 /// Must be used only on the event loop whose requests it handles.
-public final class StatusPages {
-  public typealias Write = (inout ByteBuffer) -> Void
+package final class StatusPages {
+  package typealias Write = (inout ByteBuffer) -> Void
 
   private let rules: BrowserRules
   private var pages: [(path: String, contentType: String, write: Write)] = []
 
   /// - Parameter loopbackHostsOnly: Accepts only loopback names as Host, which protects a server that listens on
   ///   loopback from DNS rebinding.
-  public init(loopbackHostsOnly: Bool) {
+  package init(loopbackHostsOnly: Bool) {
     var configuration = GatewayConfiguration()
     configuration.loopbackHostsOnly = loopbackHostsOnly
     rules = BrowserRules(configuration)
   }
 
   /// Serves GET and HEAD for `path` with the output of `write`.
-  public func add(_ path: String, contentType: String, write: @escaping Write) {
+  package func add(_ path: String, contentType: String, write: @escaping Write) {
     precondition(!pages.contains { $0.path == path }, "two pages at \(path)")
     pages.append((path, contentType, write))
   }
 
-  public func handle(_ exchange: any Exchange) {
+  package func handle(_ exchange: any Exchange) {
     do throws(Problem) {
       let page = try page(for: exchange.request)
       var body = ByteBuffer()

@@ -1,8 +1,7 @@
 // The table of error codes, with the HTTP status, title and retryability of each.
 import NIOCore
 
-/// The stable error codes of the API. A test checks that `openapi.yaml` lists the same codes. The type is not
-/// public, because a new case would break an exhaustive `switch` in another package.
+/// The stable error codes of the API. A test checks that `openapi.yaml` lists the same codes.
 package enum ErrorCode: String, CaseIterable, Sendable {
   // Invalid requests.
   case malformedRequest = "malformed_request"
@@ -131,7 +130,7 @@ package enum ErrorCode: String, CaseIterable, Sendable {
 
 extension ErrorCode {
   /// The kind of resource that was not found, or nil for other codes.
-  package var missing: Engine.CatalogKind? {
+  package var missing: ResourceKind? {
     switch self {
     case .streamNotFound, .viewNotFound: .stream
     case .subscriptionNotFound: .subscription

@@ -31,11 +31,11 @@ package struct GatewayHandlers: Sendable {
 }
 
 /// The entry point for HTTP requests. Creates one `GatewayLoop` for each event loop.
-public final class Gateway: Sendable {
-  public let engine: Engine
-  public let configuration: GatewayConfiguration
-  public let clock: any TimeSource
-  public let logger: Logger
+package final class Gateway: Sendable {
+  package let engine: Engine
+  package let configuration: GatewayConfiguration
+  package let clock: any TimeSource
+  package let logger: Logger
   package let router: Router
   let browserRules: BrowserRules
   /// The counters of all event loops, which `/metrics` sums.
@@ -86,14 +86,14 @@ public final class Gateway: Sendable {
   }
 
   /// Attaches the HTTP server, whose counters appear in `/metrics`.
-  public func attach(_ server: HTTPServer) {
+  package func attach(_ server: HTTPServer) {
     self.server.withLock { $0 = server }
     attachedPeers?.clients.directory.certificates = server.certificates
   }
   package var attachedServer: HTTPServer? { server.withLock { $0 } }
 
   /// Attaches the JWT verifier. Call this before serving requests. Without it, every JWT is rejected.
-  public func attach(_ signed: SignedTokens) { self.signed.withLock { $0 = signed } }
+  package func attach(_ signed: SignedTokens) { self.signed.withLock { $0 = signed } }
   package var signedTokens: SignedTokens? { signed.withLock { $0 } }
 
   package func attach(_ services: PeerServices) {
@@ -103,7 +103,7 @@ public final class Gateway: Sendable {
   var attachedPeers: PeerServices? { peers.withLock { $0 } }
 
   /// Returns the request handler for one event loop. Call this once per loop, and use the result only on that loop.
-  public func handler(
+  package func handler(
     on eventLoop: any EventLoop, executor: any Executor
   ) -> (any Exchange) -> Void {
     let loop = GatewayLoop(gateway: self, eventLoop: eventLoop, executor: executor)
@@ -120,7 +120,7 @@ public final class Gateway: Sendable {
   }
 
   /// Makes `/readyz` fail, so that load balancers stop sending traffic. All other requests are still served.
-  public func leave() { isLeaving.store(true, ordering: .releasing) }
+  package func leave() { isLeaving.store(true, ordering: .releasing) }
   /// The reason that `/readyz` reports after `leave()`, or nil.
   package var shutdownReason: String? {
     isLeaving.load(ordering: .acquiring) ? "the server is about to shut down" : nil
@@ -128,7 +128,7 @@ public final class Gateway: Sendable {
 
   /// Begins shutdown: tells live readers when to reconnect, completes long polls and rejects new requests. Returns
   /// after every event loop has done so.
-  public func drain() async {
+  package func drain() async {
     isDraining.store(true, ordering: .releasing)
     for loop in loops.withLock({ $0 }) {
       await withCheckedContinuation { continuation in
@@ -142,7 +142,7 @@ public final class Gateway: Sendable {
 
   /// Checks a request before its body is read, so that the client need not upload a body that would be rejected.
   /// - Returns: The error response, or nil to continue. The checks run again when the request is handled.
-  public func admit(
+  package func admit(
     _ head: RequestHead, contentLength: Int?, origin: () -> RequestOrigin
   ) -> BufferedResponse? {
     // Rejecting early saves nothing if there is no body.
@@ -233,7 +233,7 @@ public final class Gateway: Sendable {
   }
 
   /// Whether the request's handler consumes the body while it is still arriving.
-  public func takesOpenBody(_ head: RequestHead) -> Bool {
+  package func takesOpenBody(_ head: RequestHead) -> Bool {
     let headInfo = headInfo(of: head)
     return !headInfo.isSimpleJSONAppend && headInfo.route?.traits.contains(.acceptsOpenBody) == true
       && (head.method == "PUT"
@@ -241,7 +241,7 @@ public final class Gateway: Sendable {
   }
 
   /// Whether the response counts towards the memory limit for unread responses. Administrative responses do not.
-  public func isBulk(_ head: RequestHead) -> Bool {
+  package func isBulk(_ head: RequestHead) -> Bool {
     !head.isHEAD && headInfo(of: head).route?.traits.contains(.isBulk) == true
   }
 }

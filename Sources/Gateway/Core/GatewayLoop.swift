@@ -10,7 +10,7 @@ package protocol LoopService: AnyObject {
 }
 
 /// Holds the handlers' state for one event loop. Must be used only on that loop.
-public final class GatewayLoop {
+package final class GatewayLoop {
   package let gateway: Gateway
   // Copied from the gateway, because every request uses them.
   package let engine: Engine
@@ -178,7 +178,7 @@ public final class GatewayLoop {
   }
 
   /// Refreshes the catalog entry that `request` names, and then serves the request again.
-  func refreshCatalog(_ kind: Engine.CatalogKind, for request: Request, _ route: Route) {
+  func refreshCatalog(_ kind: ResourceKind, for request: Request, _ route: Route) {
     guard let name = try? request.name() else {
       return request.fail(Problem(kind.notFound, "No \(kind.rawValue) with this name exists."))
     }
@@ -186,7 +186,7 @@ public final class GatewayLoop {
   }
 
   private func refreshCatalog(
-    _ kind: Engine.CatalogKind, named name: String, for request: Request, _ route: Route
+    _ kind: ResourceKind, named name: String, for request: Request, _ route: Route
   ) {
     request.mayRetryAfterRefresh = false
     let proceed = pause(request, route)

@@ -3,8 +3,8 @@ import NIOCore
 import Wire
 
 /// An error response: a problem details document as defined by RFC 9457.
-public struct Problem: Error, Sendable {
-  public enum Fact: Sendable, Equatable {
+package struct Problem: Error, Sendable {
+  package enum Fact: Sendable, Equatable {
     case text(String)
     case number(Int)
     case list([String])
@@ -15,16 +15,16 @@ public struct Problem: Error, Sendable {
   }
 
   package var errorCode: ErrorCode
-  public var detail: String
-  public var applied: Applied
+  package var detail: String
+  package var applied: Applied
   /// The extension members of the document, in order, such as `tail` or `pointer`.
-  public var facts: [(name: String, value: Fact)]
+  package var facts: [(name: String, value: Fact)]
   /// Marks this problem as not retryable, even though its code usually is.
-  public var isFinal = false
+  package var isFinal = false
   /// The delay before a retry, if known. Otherwise the status determines a default.
-  public var retryAfter: Duration?
+  package var retryAfter: Duration?
   /// Additional response headers, such as `Allow`.
-  public var headers: [(name: String, value: String)] = []
+  package var headers: [(name: String, value: String)] = []
 
   package init(
     _ code: ErrorCode, _ detail: String, applied: Applied = .no,
@@ -43,11 +43,11 @@ public struct Problem: Error, Sendable {
     .stopping, "The server is shutting down. The request was not applied; retry it.")
 
   /// The `code` member of the document, such as "stream_not_found".
-  public var codeName: String { errorCode.rawValue }
-  public var status: Int { errorCode.row.status }
-  public var retryable: Bool { errorCode.row.retryable && !isFinal }
+  package var codeName: String { errorCode.rawValue }
+  package var status: Int { errorCode.row.status }
+  package var retryable: Bool { errorCode.row.retryable && !isFinal }
   /// The value of the `Retry-After` header, or nil to omit it.
-  public var retryAfterSeconds: Int? {
+  var retryAfterSeconds: Int? {
     if let retryAfter { return Int(clamping: max(1, (retryAfter.milliseconds + 999) / 1000)) }
     return switch status {
     case 429, 503: 1
@@ -56,9 +56,9 @@ public struct Problem: Error, Sendable {
     }
   }
 
-  public var type: String { "urn:millrace:problem:\(errorCode.rawValue)" }
+  package var type: String { "urn:millrace:problem:\(errorCode.rawValue)" }
 
-  public var responseHeaders: Headers {
+  package var responseHeaders: Headers {
     var fields: [(name: String, value: String)] = [
       ("content-type", "application/problem+json"), ("cache-control", "no-store"),
     ]
@@ -67,7 +67,7 @@ public struct Problem: Error, Sendable {
   }
 
   /// Writes the problem document as one line of JSON.
-  public func write(into buffer: inout ByteBuffer, requestID: String) {
+  package func write(into buffer: inout ByteBuffer, requestID: String) {
     buffer.writeString("{\"type\":\"\(type)\",\"title\":")
     JSONText.writeEscapedString(errorCode.row.title, into: &buffer)
     buffer.writeString(",\"status\":\(status),\"code\":\"\(errorCode.rawValue)\",\"detail\":")
@@ -93,11 +93,11 @@ public struct Problem: Error, Sendable {
     buffer.writeString("}")
   }
 
-  public func answer(requestID: String) -> BufferedResponse {
+  package func answer(requestID: String) -> BufferedResponse {
     BufferedResponse(status, responseHeaders, document(requestID: requestID))
   }
 
-  public func document(requestID: String) -> ByteBuffer {
+  package func document(requestID: String) -> ByteBuffer {
     var buffer = ByteBufferAllocator().buffer(capacity: 512)
     write(into: &buffer, requestID: requestID)
     buffer.writeStaticString("\n")
@@ -110,122 +110,14 @@ public struct Problem: Error, Sendable {
 extension Problem {
   /// - Parameter shard: The shard that rejected the append, or the one that coordinates the idempotency key. It
   ///   provides the retry delay if its deduplication table is full.
-  public init(_ error: AppendError, by shard: Shard, now: Timestamp) {
+  package init(_ error: AppendError, by shard: Shard, now: Timestamp) {
     self.init(error)
     guard error.isForWantOfRoom, shard.roomAt > now else { return }
     retryAfter = .milliseconds(shard.roomAt.milliseconds - now.milliseconds)
   }
 
-  public init(_ error: AppendError) {
-    switch error {
-    case .tailMoved(let tail):
-      self.init(
-        .tailMoved, "If-Match does not match the tail of the shard, which is \(tail).",
-        facts: [("tail", .long(tail.rawValue))])
-    case .sequenceReused:
-      self.init(
-        .sequenceReused,
-        "This producer already sent a different request with the same epoch and sequence number. "
-          + "Use a new Producer-Seq for each new request.")
-    case .sequenceTooOld(let oldest):
-      self.init(
-        .sequenceTooOld,
-        "The server has already accepted a higher sequence number from this producer, and cannot "
-          + "check whether this request is a duplicate. If the records are not in the stream, "
-          + "send them with a new Producer-Seq.",
-        facts: [("oldest_seq", .long(oldest))])
-    case .sequenceGap(let expected):
-      self.init(
-        .sequenceGap,
-        "The server has not received the request with sequence number \(expected). "
-          + "Send that request first, then retry this one.",
-        facts: [("expected_seq", .long(expected))])
-    case .staleProducer(let current):
-      self.init(
-        .staleProducer,
-        "The current epoch of this producer is \(current). Requests with a lower Producer-Epoch "
-          + "are rejected, because a newer instance of the producer has taken over.",
-        facts: [("current_epoch", .long(current))])
-    case .producersFull:
-      self.init(
-        .producersFull,
-        "The shard has reached its limit on producer IDs. An ID expires one day after "
-          + "its last request. Retry later, reuse an existing ID, or raise --producers-max."
-      )
-    case .idempotencyMismatch:
-      self.init(
-        .idempotencyMismatch,
-        "This Idempotency-Key was already used for a different request. "
-          + "Use a new key for each new request.")
-    case .idempotencyInProgress:
-      self.init(
-        .idempotencyInProgress,
-        "An earlier request with this Idempotency-Key has not finished. Retry to get its result.")
-    case .idempotencyFull:
-      self.init(
-        .idempotencyFull,
-        "The shard has reached its limit on idempotency keys. A key expires ten minutes "
-          + "after its request. Retry later, or raise --idempotency-keys-max."
-      )
-    case .tooLarge(let bytes, let bytesMax):
-      self.init(
-        .batchTooLarge,
-        "The records for one shard need \(bytes) bytes of storage, but the limit per request is "
-          + "\(bytesMax) bytes. Send smaller batches.",
-        facts: Self.limit("frame_bytes_max", bytesMax))
-    case .fenced:
-      self.init(
-        .ownerMoved, "The shard has moved to another node. Nothing was appended; retry the request."
-      )
-    case .busy:
-      self.init(.overloaded, "The disk write queue is full. Nothing was appended; retry later.")
-    case .diskFull:
-      self.init(
-        .diskFull,
-        "No space is left in the data directory. Nothing was appended. "
-          + "Free some disk space, then retry.")
-    case .device(let reason, let applied):
-      self = error.rejection.map(Problem.init) ?? .storageFailed(reason, applied)
-    case .unavailable(let reason, let applied):
-      self.init(
-        .ownerMoved, "The node that owns the shard is unavailable: \(reason).", applied: applied)
-    case .gone:
-      self.init(.streamNotFound, "The stream was deleted. Nothing was appended.")
-    case .stopping:
-      self.init(.stopping, "The server is shutting down. Nothing was appended; retry the request.")
-    }
-  }
-
-  private static func storageFailed(_ reason: String, _ applied: Applied) -> Problem {
-    Problem(.storageFailed, "A storage operation failed: \(reason)", applied: applied)
-  }
-
-  private init(_ rejection: AppendRejection) {
-    switch rejection {
-    case .closed(let tail):
-      self.init(
-        .streamClosed,
-        "The stream is closed at offset \(tail) and accepts no more records. Append to another "
-          + "stream.", facts: [("tail", .long(tail.rawValue))])
-    case .streamSequenceStale:
-      self.init(
-        .staleStreamSeq,
-        "Stream-Seq must be greater than that of the previous append. Values are compared byte by "
-          + "byte, so pad numbers with zeros.")
-    case .epochStartsAboveZero:
-      self = Problem.invalidHeader(
-        "producer-seq", "The first request of a new Producer-Epoch must have the value 0.")
-    case .unsupported(let message): self.init(.featureUnsupported, message)
-    case .storeReplaced:
-      self.init(
-        .notReady,
-        "Another store has taken over from this one. Nothing was appended; send the request to "
-          + "the new server.")
-    }
-  }
-
   /// Converts the error of a read.
-  public init(_ error: LogError) {
+  package init(_ error: LogError) {
     switch error {
     case .fenced:
       self.init(.ownerMoved, "The shard has moved to another node. Retry the request.")
@@ -241,10 +133,8 @@ extension Problem {
     case .lost(let cause) where error == .catalogOutdated:
       self.init(.catalogFailed, "The records cannot be read: \(cause). Retry the request.")
     case .lost(let cause):
-      guard let reason = error.bucketFailure else {
-        self.init(.storageFailed, "The storage backend did not respond: \(cause)")
-        return
-      }
+      self.init(.storageFailed, "The storage backend did not respond: \(cause)")
+    case .bucket(let reason):
       let end = reason.hasSuffix(".") ? "" : "."
       self.init(
         .storageUnavailable,
@@ -255,7 +145,7 @@ extension Problem {
   }
 
   /// Converts an error that the transport detected before any handler ran.
-  public init(_ problem: TransportProblem) {
+  package init(_ problem: TransportProblem) {
     switch problem {
     case .malformed(.target):
       self.init(
@@ -324,12 +214,15 @@ extension Problem {
   }
 }
 
-extension Engine.CatalogKind {
-  var notFound: ErrorCode {
+extension ResourceKind {
+  package var notFound: ErrorCode {
     switch self {
     case .stream: .streamNotFound
     case .subscription: .subscriptionNotFound
     case .connector: .connectorNotFound
+    case .query: .queryNotFound
+    case .view: .viewNotFound
+    case .inbox: .inboxNotFound
     case .token: .tokenNotFound
     }
   }
@@ -337,7 +230,7 @@ extension Engine.CatalogKind {
 
 extension Problem {
   /// Creates the 404 problem for a resource that does not exist.
-  package init(missing kind: Engine.CatalogKind, _ name: String) {
+  package init(missing kind: ResourceKind, _ name: String) {
     let noun = kind.rawValue
     let hint =
       kind == .stream ? Self.advice(onMissing: name) : "create it with PUT /v1/\(noun)s/\(name)"
@@ -346,13 +239,13 @@ extension Problem {
       facts: [(noun, .text(name))])
   }
 
-  package init(_ error: CatalogError, of kind: Engine.CatalogKind) {
+  package init(_ error: CatalogError, of kind: ResourceKind) {
     self.init(error, noun: kind.rawValue, notFound: kind.notFound)
   }
 
   package init(_ error: CatalogError, noun: String, notFound: ErrorCode) {
     switch error {
-    case CatalogError.storeReplaced: self.init(AppendRejection.storeReplaced)
+    case .storeReplaced: self.init(AppendError.storeReplaced)
     case .notFound:
       self.init(notFound, "The \(noun) does not exist.")
     case .alreadyExists:
@@ -380,12 +273,10 @@ extension Problem {
       self.init(
         .missingField, "The field \"\(field)\" is required for this \(noun).",
         facts: [("pointer", .text(Self.pointer(to: field)))])
-    case .invalid(CatalogError.nameField, let reason):
+    case .nameInUse(let reason):
       self.init(.streamInUse, reason)
     case .invalid(let field, let reason):
-      self =
-        error.unsupportedFeature.map { Problem(.featureUnsupported, $0) }
-        ?? JSONFields.badValue(Self.pointer(to: field), reason)
+      self = JSONFields.badValue(Self.pointer(to: field), reason)
     case .noStream(let stream, let field):
       self.init(
         .streamNotFound,

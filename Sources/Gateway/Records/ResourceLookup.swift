@@ -69,8 +69,8 @@ extension Problem {
     case .diskFull:
       self.init(.diskFull, "No space is left in the data directory. The request was not applied.")
     case .storage(let reason, let applied):
-      self.init(
-        error.isUnavailable ? .storageUnavailable : .storageFailed, reason, applied: applied)
+      self.init(.storageFailed, reason, applied: applied)
+    case .bucket(let reason): self.init(LogError.bucket(reason))
     case .badPlace(let shard, let tail):
       guard let tail else {
         self.init(

@@ -3,7 +3,7 @@ import NIOCore
 import StorageCore
 import Synchronization
 
-public final class EventLoopExecutor: Executor {
+package final class EventLoopExecutor: Executor {
   private struct Jobs {
     var waiting = CircularBuffer<@Sendable () -> Void>()
     /// Whether `runJobs` is scheduled or running.
@@ -14,25 +14,25 @@ public final class EventLoopExecutor: Executor {
   private static let sliceMilliseconds: Int64 = 4
   private static let pause = TimeAmount.microseconds(100)
 
-  public let eventLoop: any EventLoop
+  package let eventLoop: any EventLoop
   private let watch: StallMonitor?
   private let jobs = Mutex(Jobs())
   /// The address of the C string that the running job passed to `note`, or 0.
   private let currentWork = Atomic<UInt>(0)
 
-  public init(_ eventLoop: any EventLoop) {
+  package init(_ eventLoop: any EventLoop) {
     self.eventLoop = eventLoop
     watch = nil
   }
 
-  public init(_ eventLoop: any EventLoop, watch: StallMonitor) {
+  package init(_ eventLoop: any EventLoop, watch: StallMonitor) {
     self.eventLoop = eventLoop
     self.watch = watch
   }
 
-  public var isCurrent: Bool { eventLoop.inEventLoop }
+  package var isCurrent: Bool { eventLoop.inEventLoop }
 
-  public func execute(_ job: @escaping @Sendable () -> Void) {
+  package func execute(_ job: @escaping @Sendable () -> Void) {
     guard watch != nil else { return eventLoop.execute(job) }
     let needsScheduling = jobs.withLock { jobs in
       jobs.waiting.append(job)
@@ -62,13 +62,14 @@ public final class EventLoopExecutor: Executor {
   }
 
   @discardableResult
-  public func schedule(after delay: Duration, _ job: @escaping @Sendable () -> Void) -> ScheduledJob
+  package func schedule(after delay: Duration, _ job: @escaping @Sendable () -> Void)
+    -> ScheduledJob
   {
     let scheduled = eventLoop.scheduleTask(in: TimeAmount(delay)) { [self] in runTimed(job) }
     return ScheduledJob { scheduled.cancel() }
   }
 
-  public func note(_ work: StaticString) {
+  package func note(_ work: StaticString) {
     currentWork.store(UInt(bitPattern: work.utf8Start), ordering: .relaxed)
   }
 

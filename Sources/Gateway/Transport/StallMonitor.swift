@@ -7,7 +7,7 @@ import Synchronization
 
 /// Callers read the clock before and after their work, and only slow work takes the lock. The coarse clock costs 5 ns
 /// per read, and its resolution is added to the stall threshold.
-public final class StallMonitor: NIOEventLoopMetricsDelegate {
+package final class StallMonitor: NIOEventLoopMetricsDelegate {
   private struct Stall {
     var count = 0
     var longest: Int64 = 0
@@ -20,7 +20,7 @@ public final class StallMonitor: NIOEventLoopMetricsDelegate {
   private let stalls = Mutex<[String: Stall]>([:])
   private let notice: @Sendable (String) -> Void
 
-  public init(notice: @escaping @Sendable (String) -> Void = { _ in }) {
+  package init(notice: @escaping @Sendable (String) -> Void = { _ in }) {
     self.notice = notice
     var time = timespec()
     clock_getres(CLOCK_MONOTONIC_COARSE, &time)
@@ -41,7 +41,7 @@ public final class StallMonitor: NIOEventLoopMetricsDelegate {
   }
 
   /// Records a slow event-loop iteration, because many short tasks in a row also delay other connections.
-  public func processedTick(info: NIOEventLoopTickInfo) {
+  package func processedTick(info: NIOEventLoopTickInfo) {
     let elapsed = (info.endTime - info.startTime).nanoseconds / 1_000_000
     if elapsed > Self.limit { recordStall(milliseconds: elapsed, by: "a whole turn") }
   }
@@ -56,7 +56,7 @@ public final class StallMonitor: NIOEventLoopMetricsDelegate {
     notice("an event loop stalled for \(time) ms, or the machine was overloaded: \(work)")
   }
 
-  public var samples: [MetricSample] {
+  package var samples: [MetricSample] {
     let stalls = stalls.withLock { $0 }.ordered { $0.key < $1.key }
     return stalls.flatMap { work, stall in
       let labels = [("work", work)]

@@ -6,14 +6,14 @@ import NIOCore
 import Synchronization
 import Wire
 
-public final class Webhooks: Sendable {
+package final class Webhooks: Sendable {
   private let services: WebhookServices
   private let slots = Mutex<[UInt64: WebhookSlot]>([:])
   private let random: Mutex<Random>
   private let isStopping = Atomic<Bool>(false)
 
   /// - Parameter seed: seeds the retry jitter, and should differ between processes.
-  public init(
+  package init(
     engine: Engine, client: OutboundClient, clock: any TimeSource, logger: Logger, seed: UInt64
   ) {
     services = WebhookServices(
@@ -22,7 +22,7 @@ public final class Webhooks: Sendable {
   }
 
   /// Starts the runners of all existing webhooks in batches, and then follows subscription changes.
-  public func start(on executor: any Executor) {
+  package func start(on executor: any Executor) {
     services.engine.watchSubscriptions { [weak self] in self?.receive($0) }
     // Each node delivers only for the subscriptions that it owns.
     services.engine.watchPlacement { [weak self, executor] in
@@ -120,7 +120,7 @@ public final class Webhooks: Sendable {
 
   /// Starts no more requests, and returns once those in flight are settled or `grace` has passed. Requests that are
   /// still in flight are then aborted, and their records are redelivered after the next start.
-  public func drain(within grace: Duration, on executor: any Executor) async {
+  package func drain(within grace: Duration, on executor: any Executor) async {
     isStopping.store(true, ordering: .releasing)
     let slots = slots.withLock { Array($0.values) }
     let latch = Latch(count: slots.count)

@@ -8,7 +8,7 @@ import NIOCore
 ///
 /// The guard has one thread and never touches the program's input or output. When the socket closes, it kills all of
 /// its descendants. If the guard itself is killed, so is the program, and the server kills the program's process group.
-public struct ProcessGuard {
+package struct ProcessGuard {
   static let controlSocket: CInt = 3
   static let lock: CInt = 4
   /// How long descendants can outlive the program, in milliseconds.
@@ -28,7 +28,7 @@ public struct ProcessGuard {
 
   /// Runs the guard until all of its descendants have exited.
   /// - Parameter settled: Called once the program has started. The guard is mostly idle after that.
-  public static func run(folder: String, settled: () -> Void) -> Never {
+  package static func run(folder: String, settled: () -> Void) -> Never {
     guard isOurs(folder) else {
       let message = "millrace guard is an internal command that only the server can start\n"
       _ = write(2, message, message.utf8.count)

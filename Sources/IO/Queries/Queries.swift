@@ -216,7 +216,7 @@ package final class Queries: Sendable {
   }
 
   /// Replies on `executor` with a summary of each query, by incarnation, from the node that runs it. A query is omitted
-  /// if that node does not respond or runs version 0.2.
+  /// if that node does not respond.
   package func summaries(
     of queries: [ContinuousQuery], on executor: any Executor,
     reply: @escaping @Sendable ([UInt64: QuerySummary]) -> Void

@@ -50,7 +50,7 @@ struct QueryFailure: Error, Equatable {
   }
 
   static let unreadableSettings = QueryFailure(
-    message: "The settings are corrupt or need a newer version.", remedy: .replace)
+    message: "The settings are corrupt.", remedy: .replace)
 
   static let lostJournal = QueryFailure(
     message: "The query's position and state were lost in a restore from the bucket. Use :reset to "
@@ -74,11 +74,10 @@ struct QueryFailure: Error, Equatable {
   }
 
   /// Skipping would keep deleted rows, while a reset loses nothing of that view.
-  /// - Parameter allowsSkip: Version 0.3 allowed it for the changes of a view.
-  static func missedChanges(of view: String, allowsSkip: Bool) -> QueryFailure {
+  static func missedChanges(of view: String) -> QueryFailure {
     QueryFailure(
       message: "Changes of \"\(view)\" were trimmed before they were read. Use :reset to "
-        + "start over with its current rows.", remedy: .reset, skip: allowsSkip ? .gap : nil)
+        + "start over with its current rows.", remedy: .reset)
   }
 
   static func deletedDeadLetters(_ stream: String) -> QueryFailure {
@@ -158,5 +157,5 @@ extension QueryFailure {
 }
 
 extension AppendError {
-  fileprivate var isCausedByClose: Bool { if case .closed = rejection { true } else { false } }
+  fileprivate var isCausedByClose: Bool { if case .closed = self { true } else { false } }
 }

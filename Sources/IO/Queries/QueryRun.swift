@@ -359,7 +359,7 @@ final class QueryRun {
       where query.kind == .view && plan?.hasSourceTable == true
         && plan?.inputs.contains { $0.stream == stream && $0.readsRows } == true
         && engine.stream(named: stream)?.rows != nil:
-        fail(.missedChanges(of: stream, allowsSkip: engine.stream(named: stream)?.table == nil))
+        fail(.missedChanges(of: stream))
       case .failed(let failure): fail(QueryFailure(failure))
       case .caughtUp:
         (phase, skip) = (.idle, nil)

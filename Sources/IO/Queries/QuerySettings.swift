@@ -17,11 +17,8 @@ package struct QuerySettings: Sendable, Equatable {
   /// Nil for a view.
   package private(set) var into: String?
   package private(set) var deadLetter: String?
-  /// Whether the statement has a top list, which only its plan shows.
-  var hasTopList = false
   /// Whether the statement is split into stages, which only its plan shows.
   var hasStages = false
-  private var hasDefaultIdle = true
 
   /// Ten years, which keeps every sum of times and durations far from overflow.
   private static let durationMax = Duration.seconds(3650 * 86_400)
@@ -59,7 +56,6 @@ package struct QuerySettings: Sendable, Equatable {
     }
     if body["idle"] != nil {
       definition.idleMilliseconds = try fields.milliseconds("idle", atLeast: 1)
-      hasDefaultIdle = false
     } else if definition.time != nil {
       definition.idleMilliseconds = ContinuousDefinition.producerIdleMilliseconds
     }
@@ -214,10 +210,8 @@ package struct QuerySettings: Sendable, Equatable {
   /// The names of the fields in which a stored document differs from these settings.
   package func differences(from stored: JSONValue) -> [String] {
     let document = document
-    // Version 0.2 stored this default, and the request that created such a query must still match it.
-    let hasFormerIdle = hasDefaultIdle && stored["idle"] == "5s"
     return (Self.sharedFields + Self.queryFields + Self.viewFields).filter {
-      document[$0] != stored[$0] && !($0 == "idle" && hasFormerIdle)
+      document[$0] != stored[$0]
     }
   }
 

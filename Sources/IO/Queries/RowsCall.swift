@@ -11,12 +11,10 @@ struct RowsCall {
   var view: String
   var incarnation: UInt64
   var action: Action
-  /// False if the caller runs version 0.2, which cannot decode a state or an interruption.
-  var acceptsState = true
 
   private enum Tag: UInt8 { case key = 1, page, release }
   private enum ResultTag: UInt8 {
-    case rows = 1, notFound, stopped, unavailable, interrupted, rowsWithState, rowsOfShards
+    case notFound = 2, stopped, unavailable, interrupted, rows, rowsOfShards
   }
 
   var encoded: ByteBuffer {
@@ -35,7 +33,7 @@ struct RowsCall {
       }
       buffer.writeInteger(UInt8(isFresh ? 1 : 0))
       if let snapshot = request.snapshot { buffer.writeInteger(snapshot) }
-      // Version 0.2 ignores this byte, which announces `acceptsState`.
+      // The message ends with a constant byte.
       buffer.writeInteger(UInt8(1))
     }
     return buffer
@@ -50,15 +48,14 @@ struct RowsCall {
         case .notFound: .notFound
         case .stopped: .stopped
         case .unavailable: .unavailable
-        case .interrupted: acceptsState ? .interrupted : .unavailable
+        case .interrupted: .interrupted
         }
       buffer.writeInteger(tag.rawValue)
       buffer.writeString(failure.message)
     case .success(let page):
-      let tag: ResultTag =
-        page.offsets.count > 1 ? .rowsOfShards : acceptsState ? .rowsWithState : .rows
+      let tag: ResultTag = page.offsets.count > 1 ? .rowsOfShards : .rows
       buffer.writeInteger(tag.rawValue)
-      if acceptsState { buffer.write(optional: ByteBuffer(string: page.state.rawValue)) }
+      buffer.write(optional: ByteBuffer(string: page.state.rawValue))
       if tag == .rowsOfShards { buffer.writeInteger(UInt16(page.offsets.count)) }
       for offset in page.offsets { buffer.writeInteger(offset.rawValue) }
       buffer.writeInteger(UInt8(page.hasMore ? 1 : 0))
@@ -80,8 +77,8 @@ struct RowsCall {
     case .stopped: return .failure(.stopped(String(buffer: buffer)))
     case .unavailable: return .failure(.unavailable(String(buffer: buffer)))
     case .interrupted: return .failure(.interrupted(String(buffer: buffer)))
-    case .rows, .rowsWithState, .rowsOfShards:
-      let state = (tag == .rows ? nil : buffer.readOptional() ?? nil).flatMap {
+    case .rows, .rowsOfShards:
+      let state = (buffer.readOptional() ?? nil).flatMap {
         QueryStatus.State(rawValue: String(buffer: $0))
       }
       let count = tag == .rowsOfShards ? Int(buffer.readInteger(as: UInt16.self) ?? 0) : 1
@@ -120,7 +117,6 @@ extension RowsCall {
       tag == .key
       ? .key(key ?? ByteBuffer()) : .page(after: key, rowsMax: first, bytesMax: bytesMax)
     action = .read(RowsRequest(selection, snapshot: buffer.readInteger()), isFresh: isFresh == 1)
-    acceptsState = buffer.readableBytes > 0
   }
 }
 

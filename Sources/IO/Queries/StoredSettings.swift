@@ -2,7 +2,6 @@
 import EngineCore
 import Wire
 
-/// The member `storage` exists only if version 0.2 could not run the query. It enables `Feature.queryState`.
 package struct StoredSettings: Sendable {
   package var current: QuerySettings
   /// The statement that is being built, and the position of its first input in `QuerySpec.inputs`.
@@ -10,7 +9,7 @@ package struct StoredSettings: Sendable {
 
   package init(_ current: QuerySettings) { self.current = current }
 
-  /// Returns nil if the settings are corrupt or need a newer version.
+  /// Returns nil if the settings are corrupt.
   package init?(of query: ContinuousQuery) {
     let stored: JSONValue =
       query.kind == .table
@@ -80,7 +79,6 @@ extension QuerySettings {
     definition.keepTimes = storage?["keep_times"]?.asString.flatMap(
       ContinuousDefinition.KeepTimes.init)
     definition.statementNumber = storage?["statement"]?.asInteger ?? 0
-    hasTopList = storage?["top_list"] == true
     hasStages = storage?["stages"] == true
     definition.inputFields = (storage?["fields"]?.asArray ?? []).map {
       .init(table: $0[0]?.asString ?? "", name: $0[1]?.asString ?? "", isPresent: $0[2]?.asBool)
@@ -104,7 +102,6 @@ extension QuerySettings {
     if definition.statementNumber != 0 {
       storage["statement"] = .integer(definition.statementNumber)
     }
-    if hasTopList { storage["top_list"] = true }
     if hasStages { storage["stages"] = true }
     if !definition.inputFields.isEmpty {
       storage["fields"] = .array(
@@ -117,11 +114,7 @@ extension QuerySettings {
       storage["columns"] = .object(
         JSONObject(definition.declaredTables.map { ($0.name, $0.stored) }))
     }
-    if !storage.isEmpty || !definition.tables.isEmpty || definition.windowFilter != nil
-      || members["window"]?["zone"] != nil || definition.joins.contains(where: \.isImmediate)
-    {
-      members["storage"] = .object(storage)
-    }
+    if !storage.isEmpty { members["storage"] = .object(storage) }
     return members
   }
 
@@ -129,7 +122,7 @@ extension QuerySettings {
   package func adopting(_ plan: ContinuousPlan) -> QuerySettings {
     var settings = self
     settings.definition.tables = plan.inputs.filter(\.isTable).map(\.table).ordered()
-    (settings.definition.usesPanes, settings.hasTopList) = (plan.usesPanes, plan.hasTopList)
+    settings.definition.usesPanes = plan.usesPanes
     settings.definition.sharesDistinctValues = plan.sharesDistinctValues
     settings.hasStages = !plan.stages.isEmpty
     settings.definition.publishesCommits = plan.publishesCommits
@@ -142,7 +135,7 @@ extension QuerySettings {
   package func continuing(_ earlier: QuerySettings) -> QuerySettings {
     var settings = self
     let (old, hadKeep) = (earlier.definition, earlier.definition.keepMilliseconds != nil)
-    (settings.definition.usesPanes, settings.hasTopList) = (old.usesPanes, earlier.hasTopList)
+    settings.definition.usesPanes = old.usesPanes
     settings.definition.sharesDistinctValues = old.sharesDistinctValues
     settings.definition.publishesCommits = old.publishesCommits
     settings.definition.declaredTables = old.declaredTables

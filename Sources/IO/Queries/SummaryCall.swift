@@ -2,7 +2,7 @@
 import NIOCore
 import Wire
 
-/// The messages are JSON, so that a later version can add fields. Version 0.2 responds with an empty message.
+/// The messages are JSON, so that a later version can add fields.
 struct SummaryCall {
   /// Takes the place of the incarnation in a `RowsCall`, which is never zero.
   private static let prefix: UInt64 = 0
@@ -28,8 +28,6 @@ struct SummaryCall {
       document["\(incarnation)"] = [
         "state": .string(summary.state.rawValue), "loading": .bool(summary.isLoading),
         "state_bytes": .int(summary.stateBytes),
-        // Version 0.3.0 sends and reads only this member, which names the column of a sole term.
-        "key_column": summary.keyColumns.count == 1 ? .string(summary.keyColumns[0]) : .null,
         "key_columns": .array(summary.keyColumns.map(JSONValue.string)),
         "columns": .array(summary.columns.map(JSONValue.string)),
         "position": summary.position?.document ?? .null,
@@ -47,8 +45,7 @@ struct SummaryCall {
       summaries[incarnation] = QuerySummary(
         state: state, isLoading: value["loading"] == true,
         stateBytes: Int(value["state_bytes"]?.asInteger ?? 0),
-        keyColumns: value["key_columns"]?.asTexts ?? value["key_column"]?.asString.map { [$0] }
-          ?? [],
+        keyColumns: value["key_columns"]?.asTexts ?? [],
         columns: value["columns"]?.asTexts ?? [],
         position: value["position"].flatMap { $0.isNull ? nil : UpstreamPosition($0) })
     }

@@ -2,11 +2,11 @@
 
 /// Lifeguard's local health multiplier (Dadgar, Phillips, Currey, DSN 2018, §IV.A), a saturating counter. The node
 /// multiplies its probe period and timeouts by `multiplier`.
-public struct LocalHealth: Sendable {
+package struct LocalHealth: Sendable {
   /// Lifeguard's S, with memberlist's value. Timeouts grow by a factor of at most nine.
-  public static let scoreMax = 8
+  static let scoreMax = 8
 
-  public enum Sign: Hashable, Sendable {
+  package enum Sign: Hashable, Sendable {
     /// A probe was acknowledged in time.
     case success
     /// A probe got no ack.
@@ -20,13 +20,13 @@ public struct LocalHealth: Sendable {
   }
 
   /// Zero means healthy.
-  public private(set) var score = 0
+  package private(set) var score = 0
 
-  public init() {}
+  package init() {}
 
-  public var multiplier: Int { score + 1 }
+  package var multiplier: Int { score + 1 }
 
-  public mutating func note(_ sign: Sign) {
+  package mutating func note(_ sign: Sign) {
     switch sign {
     case .success: score -= 1
     case .missedAck, .refuted, .stalled: score += 1

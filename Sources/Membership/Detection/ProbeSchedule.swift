@@ -3,14 +3,14 @@ import Wire
 
 /// Round-robin selection (SWIM §4.3) bounds the detection time to 2N − 1 periods, whereas random selection bounds only
 /// its average. Shuffling keeps nodes from probing the same member at the same time.
-public struct ProbeSchedule: Sendable {
+package struct ProbeSchedule: Sendable {
   /// The slots that remain in this round. The last one is probed next.
   private var remaining: [Int32] = []
 
-  public init() {}
+  package init() {}
 
   /// Returns the next present member, or nil if the local member is alone.
-  public mutating func next(in memberList: MemberList, random: inout Random) -> Member? {
+  package mutating func next(in memberList: MemberList, random: inout Random) -> Member? {
     if remaining.isEmpty {
       remaining = memberList.slots(.present)
       remaining.shuffle(using: &random)
@@ -23,7 +23,7 @@ public struct ProbeSchedule: Sendable {
   }
 
   /// Inserts a member at a random position in the current round. Call this when a member becomes present.
-  public mutating func insert(_ id: MemberID, in memberList: MemberList, random: inout Random) {
+  package mutating func insert(_ id: MemberID, in memberList: MemberList, random: inout Random) {
     guard let slot = memberList.slot(of: id) else {
       preconditionFailure("\(id) is not in the roster")
     }
@@ -32,7 +32,7 @@ public struct ProbeSchedule: Sendable {
   }
 
   /// Removes a member that died or left. Call this while the member list still has its record.
-  public mutating func remove(_ id: MemberID, in memberList: MemberList) {
+  package mutating func remove(_ id: MemberID, in memberList: MemberList) {
     guard let slot = memberList.slot(of: id), let index = remaining.firstIndex(of: Int32(slot))
     else { return }
     remaining.remove(at: index)

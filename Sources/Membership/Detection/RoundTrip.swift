@@ -3,21 +3,21 @@ import Wire
 
 /// The estimator of RFC 6298 §2. All members share one estimate, because they share a network and each member yields
 /// only one sample per probe round.
-public struct RoundTrip: Sendable {
+package struct RoundTrip: Sendable {
   /// Allows for scheduling delays on busy machines, which reach tens of milliseconds.
-  public static let timeoutMin = Duration.milliseconds(50)
+  static let timeoutMin = Duration.milliseconds(50)
   /// Leaves three quarters of the 1 s probe period for indirect probes. It also applies before the first sample.
-  public static let timeoutMax = Duration.milliseconds(250)
+  static let timeoutMax = Duration.milliseconds(250)
 
   private var smoothed: Int64?
   private var variation: Int64 = 0
 
-  public init() {}
+  package init() {}
 
   /// The smoothed round-trip time (SRTT), or nil before the first sample.
-  public var estimate: Duration? { smoothed.map { .nanoseconds($0) } }
+  package var estimate: Duration? { smoothed.map { .nanoseconds($0) } }
 
-  public mutating func add(_ sample: Duration) {
+  package mutating func add(_ sample: Duration) {
     let sample = min(max(0, sample.nanoseconds), 60_000_000_000)
     guard let smoothed else {
       self.smoothed = sample
@@ -29,7 +29,7 @@ public struct RoundTrip: Sendable {
   }
 
   /// SRTT + 4·RTTVAR, clamped to the limits above.
-  public var timeout: Duration {
+  package var timeout: Duration {
     guard let smoothed else { return Self.timeoutMax }
     return min(max(.nanoseconds(smoothed + 4 * variation), Self.timeoutMin), Self.timeoutMax)
   }

@@ -1,19 +1,19 @@
 // Selects ring neighbours and suspicion confirmers from the member list, without coordination.
 
 /// Nodes with the same member list make the same selection. Each function scans the list once.
-public enum Successors {
+package enum Successors {
   /// The number of idle TCP connections that monitor each member. If one monitor crashes together with the member, two
   /// remain to report refusals.
-  public static let lifelines = 3
+  package static let lifelines = 3
 
   /// Returns the `count` present members that follow the local member on the ring.
-  public static func next(_ count: Int, among memberList: MemberList) -> [Member] {
+  package static func next(_ count: Int, among memberList: MemberList) -> [Member] {
     let own = memberList.own.id.place
     return best(count, of: memberList.slots(.present), in: memberList) { $0 &- own }
   }
 
   /// Returns the present member that precedes the local member on the ring.
-  public static func previous(among memberList: MemberList) -> Member? {
+  package static func previous(among memberList: MemberList) -> Member? {
     let own = memberList.own.id.place
     return best(1, of: memberList.slots(.present), in: memberList) { own &- $0 }.first
   }
@@ -21,7 +21,7 @@ public enum Successors {
   /// Returns the `count` present members that probe a suspect immediately, which may include the local member. They are
   /// selected by rendezvous hashing (Thaler, Ravishankar, 1998) on the suspect and its claim, so they vary by
   /// suspicion.
-  public static func confirmers(
+  package static func confirmers(
     of suspect: Member, _ count: Int, among memberList: MemberList
   ) -> [Member] {
     let salt = ViewDigest.hash(idHash: suspect.id.place, claim: suspect.claim.with(.suspect))

@@ -5,29 +5,29 @@ import Wire
 /// The time that a suspect has to refute (Lifeguard §IV.B). With C of K expected confirmations, the timeout is max −
 /// (max − min) · log(C + 1) / log(K + 1). A node that is losing packets gets no confirmations and must wait, while a
 /// real crash is confirmed quickly.
-public struct Suspicion: Sendable {
+package struct Suspicion: Sendable {
   /// The lower bound of the timeout. It lets gossip reach every member several times, and it tolerates a pause of 3 s,
   /// such as a garbage collection or a live migration.
-  public static let leastMin = Duration.seconds(4)
+  static let leastMin = Duration.seconds(4)
   /// Lifeguard's beta, with memberlist's value. An unconfirmed suspicion lasts at least 24 s.
-  public static let maxFactor = 6
+  static let maxFactor = 6
   /// The timeout after two members saw both UDP and TCP refused. It is still long enough for a live suspect to refute.
-  public static let refusedTimeout = Duration.milliseconds(500)
+  static let refusedTimeout = Duration.milliseconds(500)
   /// The maximum of Lifeguard's K.
-  public static let furtherMax = 3
+  static let furtherMax = 3
 
   /// The estimated time at which the suspect stopped responding.
-  public private(set) var startedAt: Instant
+  package private(set) var startedAt: Instant
   /// The number of confirmations that reduce the timeout to `min` (Lifeguard's K).
-  public let furtherExpected: Int
-  public let min: Duration
-  public let max: Duration
+  package let furtherExpected: Int
+  package let min: Duration
+  package let max: Duration
   /// The distinct accusers. At most K + 1 are kept, because more would not change the timeout.
-  public private(set) var accusers: [MemberID] = []
+  package private(set) var accusers: [MemberID] = []
   private var refusalReporters: [MemberID] = []
 
   /// - Parameter accuser: Nil if the update named no accuser.
-  public init(
+  package init(
     startedAt: Instant, furtherExpected: Int, min: Duration, max: Duration, by accuser: MemberID?,
     isRefused: Bool
   ) {
@@ -41,7 +41,7 @@ public struct Suspicion: Sendable {
 
   /// Counts an accuser. Returns true if that added information, which the caller should gossip.
   @discardableResult
-  public mutating func confirm(by accuser: MemberID, isRefused: Bool) -> Bool {
+  package mutating func confirm(by accuser: MemberID, isRefused: Bool) -> Bool {
     var isNew = false
     if accusers.count <= furtherExpected, !accusers.contains(accuser) {
       accusers.append(accuser)
@@ -55,18 +55,18 @@ public struct Suspicion: Sendable {
   }
 
   /// Whether two members saw refusals. A single report could be caused by a firewall on one path.
-  public var isRefusedByTwo: Bool { refusalReporters.count >= 2 }
+  package var isRefusedByTwo: Bool { refusalReporters.count >= 2 }
 
-  public var timeout: Duration {
+  package var timeout: Duration {
     let decayed = Self.timeout(
       further: Swift.max(0, accusers.count - 1), of: furtherExpected, min: min, max: max)
     return isRefusedByTwo ? Swift.min(decayed, Self.refusedTimeout) : decayed
   }
 
-  public var deadline: Instant { startedAt + timeout }
+  package var deadline: Instant { startedAt + timeout }
 
   /// Postpones the deadline by the duration of a local stall.
-  public mutating func shift(by lateness: Duration) { startedAt += lateness }
+  package mutating func shift(by lateness: Duration) { startedAt += lateness }
 
   /// Evaluates Lifeguard's formula in whole milliseconds.
   static func timeout(further: Int, of expected: Int, min: Duration, max: Duration) -> Duration {
@@ -77,12 +77,12 @@ public struct Suspicion: Sendable {
   }
 
   /// Returns the minimum timeout for a cluster size: four gossip rounds per doubling of the size, and at least 4 s.
-  public static func min(members: Int, gossipInterval: Duration) -> Duration {
+  package static func min(members: Int, gossipInterval: Duration) -> Duration {
     Swift.max(leastMin, gossipInterval * (4 * ceilingOfLog2(members)))
   }
 
   /// Returns K for a cluster size. The first accuser and the suspect cannot confirm.
-  public static func furtherExpected(members: Int) -> Int {
+  package static func furtherExpected(members: Int) -> Int {
     Swift.min(furtherMax, Swift.max(0, members - 2))
   }
 }

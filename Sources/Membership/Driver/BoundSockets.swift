@@ -3,26 +3,26 @@ import Glibc
 import NIOCore
 
 /// A failed socket call and its `errno`.
-public struct SocketFailure: Error, CustomStringConvertible, Sendable {
-  public enum Kind: String, Sendable {
+package struct SocketFailure: Error, CustomStringConvertible, Sendable {
+  package enum Kind: String, Sendable {
     case datagrams = "UDP"
     case streams = "TCP"
   }
-  public var kind: Kind
-  public var code: CInt
-  public var description: String { "\(kind.rawValue): \(String(cString: strerror(code)))" }
+  package var kind: Kind
+  package var code: CInt
+  package var description: String { "\(kind.rawValue): \(String(cString: strerror(code)))" }
 }
 
 /// Owns both sockets and closes them unless they are detached.
-public struct BoundSockets: ~Copyable {
+package struct BoundSockets: ~Copyable {
   /// -1 after `detach()`.
   private var datagrams: CInt
   private var listener: CInt
   /// The bound address. It has the assigned port if port 0 was requested.
-  public let address: SocketAddress
+  package let address: SocketAddress
 
   /// Binds both sockets. For port 0, it finds a port that is free for both protocols.
-  public init(_ wanted: SocketAddress) throws(SocketFailure) {
+  package init(_ wanted: SocketAddress) throws(SocketFailure) {
     // A port that is free for UDP may be in use for TCP, so retry with other ports.
     var attemptsLeft = (wanted.port ?? 0) == 0 ? 32 : 1
     while true {

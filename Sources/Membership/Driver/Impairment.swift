@@ -2,16 +2,16 @@
 import Wire
 
 /// Drops or delays outgoing datagrams, which also reorders them. Streams are not affected, because TCP retransmits.
-public struct Impairment: Sendable {
+package struct Impairment: Sendable {
   /// The fraction of datagrams to drop, in 0...1.
-  public var loss: Double
+  package var loss: Double
   /// The range of the uniformly distributed delay.
-  public var delay: ClosedRange<Duration>
+  package var delay: ClosedRange<Duration>
   /// When the impairment applies, relative to the member's start.
-  public var window: Range<Duration>
+  package var window: Range<Duration>
   private var random: Random
 
-  public init(
+  package init(
     seed: UInt64, loss: Double = 0, delay: ClosedRange<Duration> = .zero ... .zero,
     window: Range<Duration> = .zero ..< .seconds(1 << 32)
   ) {

@@ -2,7 +2,7 @@
 import Glibc
 import Wire
 
-public enum KeyFileFault: Error, Equatable, CustomStringConvertible {
+package enum KeyFileFault: Error, Equatable, CustomStringConvertible {
   case system(operation: String, code: CInt)
   /// Users other than the owner can access the file.
   case exposed(mode: UInt32)
@@ -12,7 +12,7 @@ public enum KeyFileFault: Error, Equatable, CustomStringConvertible {
   /// The file has no keys, too many keys or a duplicate key.
   case badCount(keys: Int)
 
-  public var description: String {
+  package var description: String {
     switch self {
     case .system(let operation, let code): "\(operation): \(String(cString: strerror(code)))"
     case .exposed(let mode):
@@ -30,13 +30,13 @@ public enum KeyFileFault: Error, Equatable, CustomStringConvertible {
 }
 
 /// Reads and writes a key file. Errors never include secrets.
-public struct KeyFile: Sendable {
-  public let path: String
+package struct KeyFile: Sendable {
+  package let path: String
   static let bytesMax = 16 << 10
 
-  public init(_ path: String) { self.path = path }
+  package init(_ path: String) { self.path = path }
 
-  public func read() throws(KeyFileFault) -> Keyring {
+  package func read() throws(KeyFileFault) -> Keyring {
     let bytes: [UInt8]
     do throws(PrivateFileFault) {
       bytes = try SmallFile.readPrivate(path, bytesMax: Self.bytesMax)
@@ -61,7 +61,7 @@ public struct KeyFile: Sendable {
   }
 
   /// Replaces the file atomically, so a concurrent reader sees either the old keys or the new keys.
-  public func write(_ keyring: Keyring) throws(KeyFileFault) {
+  package func write(_ keyring: Keyring) throws(KeyFileFault) {
     do throws(FileFault) {
       // The process ID keeps the temporary files of concurrent commands separate. The last rename wins.
       try SmallFile.replace(
@@ -72,7 +72,7 @@ public struct KeyFile: Sendable {
   }
 
   /// Creates the file, and fails if it already exists.
-  public func create(_ keyring: Keyring) throws(KeyFileFault) {
+  package func create(_ keyring: Keyring) throws(KeyFileFault) {
     do throws(FileFault) {
       try SmallFile.create(path, with: Self.text(keyring).utf8, mode: 0o600)
     } catch {
@@ -85,14 +85,14 @@ public struct KeyFile: Sendable {
   }
 
   /// A value for change detection, which differs whenever the file is modified or replaced. It is not for storage.
-  public struct Mark: Equatable, Sendable {
+  package struct Mark: Equatable, Sendable {
     var file: UInt64
     var bytes: Int64
     var seconds: Int64
     var nanoseconds: Int64
   }
 
-  public var mark: Mark? {
+  package var mark: Mark? {
     var status = stat()
     guard stat(path, &status) == 0 else { return nil }
     return Mark(

@@ -4,29 +4,29 @@ import NIOCore
 import Wire
 
 /// The startup parameters of a member.
-public struct MemberSetup: Sendable {
-  public var id: MemberID
+package struct MemberSetup: Sendable {
+  package var id: MemberID
   /// The address that other members use. Nil means the bound address.
-  public var advertised: Endpoint?
-  public var metadata = Metadata()
-  public var label = ""
+  package var advertised: Endpoint?
+  package var metadata = Metadata()
+  package var label = ""
   /// Nil disables encryption.
-  public var keyring: Keyring?
-  public var join: [JoinTarget] = []
+  package var keyring: Keyring?
+  package var join: [JoinTarget] = []
   /// The snapshot from the previous run, if any.
-  public var remembered: Snapshot?
+  package var remembered: Snapshot?
   /// The wall-clock time in milliseconds.
-  public var startedAt: UInt64
+  package var startedAt: UInt64
   /// The seed for all randomness.
-  public var seed: UInt64
+  package var seed: UInt64
   /// The encryption session ID. It must never be reused with the same key.
-  public var session: UInt64
-  public var swim = SwimConfiguration()
-  public var streams = StreamPortLimits()
+  package var session: UInt64
+  package var swim = SwimConfiguration()
+  package var streams = StreamPortLimits()
   /// Injected network faults, for tests and benchmarks.
-  public var impairment: Impairment?
+  package var impairment: Impairment?
 
-  public init(id: MemberID, startedAt: UInt64, seed: UInt64, session: UInt64) {
+  package init(id: MemberID, startedAt: UInt64, seed: UInt64, session: UInt64) {
     self.id = id
     self.startedAt = startedAt
     self.seed = seed
@@ -34,18 +34,18 @@ public struct MemberSetup: Sendable {
   }
 
   /// The generation for this run. It increases even if either the snapshot is lost or the clock was set back.
-  public var generation: UInt64 { max((remembered?.generation ?? 0) + 1, startedAt) }
+  package var generation: UInt64 { max((remembered?.generation ?? 0) + 1, startedAt) }
 }
 
 /// Callbacks from the driver to its owner.
-public struct MemberHooks {
-  public var event: (Event) -> Void
+package struct MemberHooks {
+  package var event: (Event) -> Void
   /// Saves a snapshot. A new generation must be durable before this returns.
-  public var persist: (Snapshot) -> Void
+  package var persist: (Snapshot) -> Void
   /// Called once, when the driver closes its sockets.
-  public var stopped: (StopReason) -> Void
+  package var stopped: (StopReason) -> Void
 
-  public init(
+  package init(
     event: @escaping (Event) -> Void, persist: @escaping (Snapshot) -> Void,
     stopped: @escaping (StopReason) -> Void
   ) {
@@ -56,27 +56,27 @@ public struct MemberHooks {
 }
 
 /// Transport counters, which complement `SwimCounters`.
-public struct DriverCounters: Sendable {
+package struct DriverCounters: Sendable {
   /// Datagrams that the kernel rejected, for example because of a missing route, a firewall or a full buffer.
-  public var sendsFailed: UInt64 = 0
+  package var sendsFailed: UInt64 = 0
   /// ICMP "port unreachable" errors.
-  public var refusals: UInt64 = 0
+  package var refusals: UInt64 = 0
   /// Datagrams that the impairment dropped or delayed.
-  public var impaired: UInt64 = 0
-  public var streamsAccepted: UInt64 = 0
-  public var streamsOpened: UInt64 = 0
+  package var impaired: UInt64 = 0
+  package var streamsAccepted: UInt64 = 0
+  package var streamsOpened: UInt64 = 0
   /// Streams that were closed by a limit on frame size, time or count.
-  public var streamsCutOff: UInt64 = 0
-  public var streamsOpen = 0
-  public var streamBytesReceived: UInt64 = 0
-  public var streamBytesSent: UInt64 = 0
-  public var timersLate: UInt64 = 0
+  package var streamsCutOff: UInt64 = 0
+  package var streamsOpen = 0
+  var streamBytesReceived: UInt64 = 0
+  var streamBytesSent: UInt64 = 0
+  package var timersLate: UInt64 = 0
 }
 
 /// Confined to its event loop.
-public final class MemberDriver: NIOScheduledCallbackHandler {
-  public let setup: MemberSetup
-  public let endpoint: Endpoint
+package final class MemberDriver: NIOScheduledCallbackHandler {
+  package let setup: MemberSetup
+  package let endpoint: Endpoint
   private let loop: any EventLoop
   private let hooks: MemberHooks
   private var swim: Swim
@@ -98,7 +98,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   private var isStopped = false
 
   /// Takes ownership of the sockets and starts the member. It must be called on `loop`.
-  public init(
+  package init(
     _ setup: MemberSetup, sockets: consuming BoundSockets, on loop: any EventLoop, logger: Logger,
     hooks: MemberHooks
   ) {
@@ -157,25 +157,25 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   /// A timer that is later than this indicates a stall.
   private static let lateness = Duration.milliseconds(100)
 
-  public static var now: Instant {
+  package static var now: Instant {
     Instant(nanoseconds: Int64(NIODeadline.now().uptimeNanoseconds))
   }
 
   // MARK: Commands and queries
 
   /// Has no effect after the member has stopped.
-  public func perform(_ command: Command) {
+  package func perform(_ command: Command) {
     feed { $0.perform(command, at: $1, into: &$2) }
   }
 
-  public func hint(_ evidence: Evidence, about member: MemberID) {
+  package func hint(_ evidence: Evidence, about member: MemberID) {
     feed { $0.hint(evidence, about: member, at: $1, into: &$2) }
   }
 
   /// The current state, for inspection. Do not retain it, because the next step would then copy its storage.
-  public var core: Swim { swim }
+  package var core: Swim { swim }
 
-  public var counters: DriverCounters {
+  package var counters: DriverCounters {
     var counters = ownCounters
     counters.streamsAccepted = streams.counters.accepted
     counters.streamsOpened = streams.counters.opened
@@ -301,7 +301,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     }
   }
 
-  public func handleScheduledCallback(eventLoop: some EventLoop) {
+  package func handleScheduledCallback(eventLoop: some EventLoop) {
     guard !isStopped, let due = timer?.at else { return }
     // Read pending packets first, so that a member that has responded is not suspected.
     poller.readAll()

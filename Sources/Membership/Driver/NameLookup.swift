@@ -5,22 +5,22 @@ import NIOCore
 import Wire
 
 /// A HOST:PORT pair to join through. IPv6 addresses are written in brackets.
-public struct JoinTarget: Hashable, Sendable, CustomStringConvertible {
-  public let host: String
-  public let port: UInt16
+package struct JoinTarget: Hashable, Sendable, CustomStringConvertible {
+  package let host: String
+  package let port: UInt16
 
-  public init?(host: String, port: Int) {
+  package init?(host: String, port: Int) {
     guard let port = UInt16(exactly: port), port > 0, !host.isEmpty else { return nil }
     self.host = host
     self.port = port
   }
 
   /// Nil if the host is a name rather than an IP address.
-  public var endpoint: Endpoint? {
+  package var endpoint: Endpoint? {
     (try? SocketAddress(ipAddress: host, port: Int(port))).flatMap { Endpoint($0) }
   }
 
-  public var description: String { host.contains(":") ? "[\(host)]:\(port)" : "\(host):\(port)" }
+  package var description: String { host.contains(":") ? "[\(host)]:\(port)" : "\(host):\(port)" }
 }
 
 enum NameLookup {

@@ -5,14 +5,14 @@ import NIOCore
 import Synchronization
 import Wire
 
-public enum SnapshotFault: Error, Equatable, CustomStringConvertible {
+package enum SnapshotFault: Error, Equatable, CustomStringConvertible {
   case system(operation: String, code: CInt)
   /// The file is corrupt or is not a snapshot.
   case unreadable(String)
   /// The file belongs to another member.
   case foreign(MemberID)
 
-  public var description: String {
+  package var description: String {
     switch self {
     case .system(let operation, let code): "\(operation): \(String(cString: strerror(code)))"
     case .unreadable(let reason): reason
@@ -25,21 +25,21 @@ public enum SnapshotFault: Error, Equatable, CustomStringConvertible {
 ///
 /// It is a JSON object with the fields version (1), id, generation, peers (id, address) and keys (IDs only). A write
 /// syncs a temporary file, renames it and syncs the directory, so a crash leaves either the old or the new contents.
-public struct SnapshotFile: Sendable {
+package struct SnapshotFile: Sendable {
   static let name = "member.json"
   static let bytesMax = 1 << 20
   private let directory: String
   private let id: MemberID
 
-  public init(directory: String, id: MemberID) {
+  package init(directory: String, id: MemberID) {
     self.directory = directory
     self.id = id
   }
 
-  public var path: String { "\(directory)/\(Self.name)" }
+  package var path: String { "\(directory)/\(Self.name)" }
 
   /// Returns nil if the file does not exist.
-  public func read() throws(SnapshotFault) -> Snapshot? {
+  package func read() throws(SnapshotFault) -> Snapshot? {
     let bytes: [UInt8]
     do throws(FileFault) {
       bytes = try SmallFile.read(path, bytesMax: Self.bytesMax)
@@ -53,7 +53,7 @@ public struct SnapshotFile: Sendable {
     return try parse(bytes)
   }
 
-  public func write(_ snapshot: Snapshot) throws(SnapshotFault) {
+  package func write(_ snapshot: Snapshot) throws(SnapshotFault) {
     var buffer = ByteBuffer()
     encode(snapshot, into: &buffer)
     do throws(FileFault) {
@@ -109,7 +109,7 @@ public struct SnapshotFile: Sendable {
 
 /// Writes a new generation synchronously. Other changes are coalesced and written in the background, at most once per
 /// second. Confined to its event loop.
-public final class SnapshotKeeper {
+package final class SnapshotKeeper {
   /// Lets a whole cluster join in one or two writes. A crash loses only recent peer addresses.
   private static let pause = TimeAmount.seconds(1)
 
@@ -147,7 +147,7 @@ public final class SnapshotKeeper {
   private var lastFailure: SnapshotFault?
 
   /// - Parameter written: The current contents of the file.
-  public init(_ file: SnapshotFile, written: Snapshot, on loop: any EventLoop, logger: Logger) {
+  package init(_ file: SnapshotFile, written: Snapshot, on loop: any EventLoop, logger: Logger) {
     writer = Writer(file, written: written)
     self.loop = loop
     self.logger = logger
@@ -157,7 +157,7 @@ public final class SnapshotKeeper {
 
   /// Saves a snapshot. A new generation is written before this returns, so that no peer sees a generation that a crash
   /// could lose. Other changes are written later.
-  public func keep(_ snapshot: Snapshot) {
+  package func keep(_ snapshot: Snapshot) {
     newest = snapshot
     if snapshot.generation != written.generation {
       flush()
@@ -167,7 +167,7 @@ public final class SnapshotKeeper {
   }
 
   /// Writes the latest snapshot synchronously.
-  public func flush() {
+  package func flush() {
     if newest != written { writeFinished(newest, writer.write(newest)) }
   }
 

@@ -5,22 +5,22 @@ import NIOPosix
 import Wire
 
 /// Limits on the resources that a peer can consume through streams.
-public struct StreamPortLimits: Sendable {
+package struct StreamPortLimits: Sendable {
   /// The time limit from accepting a connection to its first complete frame, and from a frame's first byte to its last.
-  public var frameTime = Duration.seconds(5)
+  package var frameTime = Duration.seconds(5)
   /// The time limit for establishing an outgoing connection.
-  public var connectTime = Duration.seconds(1)
+  package var connectTime = Duration.seconds(1)
   /// The limit for incoming streams. A member normally has a few dozen. At the limit, the oldest stream that has not
   /// sent a frame is closed.
-  public var acceptedMax = 512
+  package var acceptedMax = 512
   /// The limit for incoming streams that have not sent a frame yet.
-  public var strangersMax = 128
+  package var strangersMax = 128
   /// The limit for bytes buffered for a slow peer. It exceeds a full sync of the largest cluster with maximum metadata,
   /// which is written at once.
-  public var unsentBytesMax = 16 << 20
-  public var writeStallTime = Duration.seconds(5)
+  package var unsentBytesMax = 16 << 20
+  package var writeStallTime = Duration.seconds(5)
 
-  public init() {}
+  package init() {}
 }
 
 /// For each stream, emits `accepted` or `connected`, then its frames, then `closed` once. A stream that the owner

@@ -4,15 +4,15 @@ import NIOCore
 
 /// An address such as `127.0.0.1:7000` or `[::1]:7000`. An IPv4-mapped IPv6 address (`::ffff:…`, RFC 4291 §2.5.5.2)
 /// equals the IPv4 address. Zone IDs such as `eth0` are not supported, because they have no meaning on other machines.
-public struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible {
+package struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible {
   /// The upper 64 bits of the IPv6 address. An IPv4 address is stored in its IPv4-mapped form.
-  public let high: UInt64
-  public let low: UInt64
+  package let high: UInt64
+  package let low: UInt64
   /// Never 0.
-  public let port: UInt16
+  package let port: UInt16
 
   /// Returns nil for port 0.
-  public init?(high: UInt64, low: UInt64, port: UInt16) {
+  package init?(high: UInt64, low: UInt64, port: UInt16) {
     guard port > 0 else { return nil }
     self.high = high
     self.low = low
@@ -20,12 +20,12 @@ public struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible 
   }
 
   /// Returns nil for port 0. `ipv4` is in host byte order: 127.0.0.1 is 0x7f000001.
-  public init?(ipv4: UInt32, port: UInt16) {
+  package init?(ipv4: UInt32, port: UInt16) {
     self.init(high: 0, low: Self.mapped << 32 | UInt64(ipv4), port: port)
   }
 
   /// Parses an IP address with a port in 1...65535. Returns nil for other text, including host names.
-  public init?(_ text: String) {
+  package init?(_ text: String) {
     guard let colon = text.lastIndex(of: ":") else { return nil }
     let digits = text[text.index(after: colon)...]
     guard digits.utf8.allSatisfy({ UInt8(ascii: "0")...UInt8(ascii: "9") ~= $0 }),
@@ -41,7 +41,7 @@ public struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible 
   }
 
   /// Returns nil for a Unix domain socket and for port 0.
-  public init?(_ address: SocketAddress) {
+  package init?(_ address: SocketAddress) {
     switch address {
     case .v4(let box):
       self.init(
@@ -59,7 +59,7 @@ public struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible 
     }
   }
 
-  public var socketAddress: SocketAddress {
+  package var socketAddress: SocketAddress {
     if let ipv4 {
       var address = sockaddr_in()
       address.sin_family = sa_family_t(AF_INET)
@@ -78,26 +78,26 @@ public struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible 
   }
 
   /// The IPv4 address in host byte order, or nil for an IPv6 address.
-  public var ipv4: UInt32? {
+  package var ipv4: UInt32? {
     high == 0 && low >> 32 == Self.mapped ? UInt32(truncatingIfNeeded: low) : nil
   }
 
   /// Whether the address identifies a single host. Callers reject wildcard, multicast and broadcast addresses, so that
   /// a packet cannot make the cluster probe a whole network.
-  public var isUnicast: Bool {
+  package var isUnicast: Bool {
     if let ipv4 {
       return ipv4 >> 24 != 0 && ipv4 < 0xe000_0000  // RFC 1122 §3.2.1.3, RFC 5771, RFC 919
     }
     return high | low != 0 && high >> 56 != 0xff  // RFC 4291 §2.5.2, §2.7
   }
 
-  public static func < (left: Endpoint, right: Endpoint) -> Bool {
+  package static func < (left: Endpoint, right: Endpoint) -> Bool {
     if left.high != right.high { return left.high < right.high }
     if left.low != right.low { return left.low < right.low }
     return left.port < right.port
   }
 
-  public var description: String {
+  package var description: String {
     if let ipv4 {
       return "\(ipv4 >> 24).\(ipv4 >> 16 & 255).\(ipv4 >> 8 & 255).\(ipv4 & 255):\(port)"
     }

@@ -2,29 +2,29 @@
 import Wire
 
 /// A reading of the monotonic clock, in nanoseconds. Instants from different processes cannot be compared.
-public struct Instant: Comparable, Hashable, Sendable {
-  public var nanoseconds: Int64
+package struct Instant: Comparable, Hashable, Sendable {
+  package var nanoseconds: Int64
 
-  public init(nanoseconds: Int64) { self.nanoseconds = nanoseconds }
+  package init(nanoseconds: Int64) { self.nanoseconds = nanoseconds }
 
-  public static func < (left: Instant, right: Instant) -> Bool {
+  package static func < (left: Instant, right: Instant) -> Bool {
     left.nanoseconds < right.nanoseconds
   }
 
-  public static func + (instant: Instant, duration: Duration) -> Instant {
+  package static func + (instant: Instant, duration: Duration) -> Instant {
     Instant(nanoseconds: instant.nanoseconds + duration.nanoseconds)
   }
 
-  public static func - (instant: Instant, duration: Duration) -> Instant {
+  package static func - (instant: Instant, duration: Duration) -> Instant {
     Instant(nanoseconds: instant.nanoseconds - duration.nanoseconds)
   }
 
-  public static func += (instant: inout Instant, duration: Duration) {
+  package static func += (instant: inout Instant, duration: Duration) {
     instant = instant + duration
   }
 
   /// Returns the time from `right` to `left`, which is negative if `left` is earlier.
-  public static func - (left: Instant, right: Instant) -> Duration {
+  package static func - (left: Instant, right: Instant) -> Duration {
     .nanoseconds(left.nanoseconds - right.nanoseconds)
   }
 }

@@ -3,38 +3,38 @@ import Wire
 
 /// A member's name: 1 to 64 ASCII letters, digits, dots, underscores and hyphens. It is safe to use in logs, file names
 /// and metric labels.
-public struct MemberID: Hashable, Comparable, Sendable, CustomStringConvertible {
-  public static let bytesMax = 64
+package struct MemberID: Hashable, Comparable, Sendable, CustomStringConvertible {
+  package static let bytesMax = 64
 
-  public let text: String
+  package let text: String
   /// The XXH64 hash of the text, which is also the member's position on the ring. It is cached because most operations
   /// on an ID need it.
-  public let place: UInt64
+  package let place: UInt64
 
   /// Returns nil if the text is empty, too long or contains other characters.
-  public init?(_ text: String) {
+  package init?(_ text: String) {
     var text = text
     guard text.withUTF8({ Self.isName(UnsafeRawBufferPointer($0)) }) else { return nil }
     place = KeyHash.xxh64(text)
     self.text = text
   }
 
-  public init?(_ bytes: UnsafeRawBufferPointer) {
+  package init?(_ bytes: UnsafeRawBufferPointer) {
     guard Self.isName(bytes) else { return nil }
     place = KeyHash.xxh64(bytes)
     text = String(decoding: bytes, as: UTF8.self)
   }
 
   /// Compares bytewise.
-  public static func < (left: MemberID, right: MemberID) -> Bool { left.text < right.text }
+  package static func < (left: MemberID, right: MemberID) -> Bool { left.text < right.text }
 
-  public static func == (left: MemberID, right: MemberID) -> Bool {
+  package static func == (left: MemberID, right: MemberID) -> Bool {
     left.place == right.place && left.text == right.text
   }
 
-  public func hash(into hasher: inout Hasher) { hasher.combine(place) }
+  package func hash(into hasher: inout Hasher) { hasher.combine(place) }
 
-  public var description: String { text }
+  package var description: String { text }
 
   static func isName(_ bytes: UnsafeRawBufferPointer) -> Bool {
     guard 1...bytesMax ~= bytes.count else { return false }
@@ -54,15 +54,15 @@ public struct MemberID: Hashable, Comparable, Sendable, CustomStringConvertible 
 // MARK: - Key IDs
 
 /// Identifies a key without revealing it: the first four bytes of the key's hash, as a big-endian number.
-public struct KeyID: Hashable, Comparable, Sendable, CustomStringConvertible {
-  public let rawValue: UInt32
+package struct KeyID: Hashable, Comparable, Sendable, CustomStringConvertible {
+  package let rawValue: UInt32
 
-  public init(_ rawValue: UInt32) { self.rawValue = rawValue }
+  package init(_ rawValue: UInt32) { self.rawValue = rawValue }
 
-  public static func < (left: KeyID, right: KeyID) -> Bool { left.rawValue < right.rawValue }
+  package static func < (left: KeyID, right: KeyID) -> Bool { left.rawValue < right.rawValue }
 
   /// Eight hexadecimal digits, such as 0badc0de.
-  public var description: String {
+  package var description: String {
     let digits = String(rawValue, radix: 16)
     return String(repeating: "0", count: 8 - digits.count) + digits
   }

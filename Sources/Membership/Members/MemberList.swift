@@ -3,22 +3,22 @@ import Wire
 
 /// A node's member list. Only expiry and eviction take time proportional to the number of members, so the cost of a
 /// packet does not depend on the cluster size. A record uses about 120 bytes.
-public struct MemberList: Sendable {
+package struct MemberList: Sendable {
   /// Bounds memory use. At the limit, a new member evicts the oldest dead or left records. If there are none, the new
   /// member is rejected.
-  public static let membersMax = 20_000
+  package static let membersMax = 20_000
   /// How long the records of dead and left members are retained.
-  public static let memory = Duration.seconds(72 * 3600)
+  package static let memory = Duration.seconds(72 * 3600)
 
   /// A record that was added or changed.
-  public struct Change: Hashable, Sendable {
+  package struct Change: Hashable, Sendable {
     /// Nil if the member was unknown.
-    public let before: Member?
-    public let after: Member
+    package let before: Member?
+    package let after: Member
   }
 
   /// The groups from which `draw` samples members.
-  public enum Kind: Int, Sendable { case present = 0, dead, left }
+  package enum Kind: Int, Sendable { case present = 0, dead, left }
 
   /// A record keeps its slot until it is removed. Slot 0 holds the local member.
   private var slots: [Member?]
@@ -32,12 +32,12 @@ public struct MemberList: Sendable {
   /// A lower bound for `since` of all dead and left members.
   private var earliestDeparture: Instant?
 
-  public private(set) var digest = ViewDigest()
+  package private(set) var digest = ViewDigest()
   /// The number of records that were rejected because the list was full.
-  public private(set) var refusedCount: UInt64 = 0
+  package private(set) var refusedCount: UInt64 = 0
 
   /// - Parameter own: The local member. It is part of `digest` and `members`, but `draw` and `merge` skip it.
-  public init(own: Member) {
+  package init(own: Member) {
     slots = [own]
     byID.insert(own.id.place, slot: 0)
     byEndpoint.insert(Self.hash(own.endpoint), slot: 0)
@@ -45,25 +45,25 @@ public struct MemberList: Sendable {
     digest.toggle(idHash: own.id.place, claim: own.claim)
   }
 
-  public var own: Member { slots[0]! }
+  package var own: Member { slots[0]! }
 
   /// Includes the local member.
-  public var count: Int { slots.count - free.count }
-  public func count(_ status: Status) -> Int { counts[Int(status.rawValue)] }
+  package var count: Int { slots.count - free.count }
+  package func count(_ status: Status) -> Int { counts[Int(status.rawValue)] }
   /// The number of alive and suspect members, including the local member unless it has left.
-  public var presentCount: Int { count(.alive) + count(.suspect) }
+  package var presentCount: Int { count(.alive) + count(.suspect) }
 
   /// All records, starting with the local member.
-  public var members: some Sequence<Member> { slots.lazy.compactMap { $0 } }
+  package var members: some Sequence<Member> { slots.lazy.compactMap { $0 } }
   /// Returns the members of one kind, excluding the local member.
-  public func others(_ kind: Kind) -> some Collection<Member> {
+  package func others(_ kind: Kind) -> some Collection<Member> {
     lists[kind.rawValue].lazy.map { slots[Int($0)]! }
   }
 
-  public subscript(id: MemberID) -> Member? { slot(of: id).flatMap { slots[$0] } }
+  package subscript(id: MemberID) -> Member? { slot(of: id).flatMap { slots[$0] } }
 
   /// Returns the member at `endpoint`. If several match, present members win, and then the latest status change.
-  public func member(at endpoint: Endpoint) -> Member? {
+  package func member(at endpoint: Endpoint) -> Member? {
     var best: Member?
     let hash = Self.hash(endpoint)
     var cursor = byEndpoint.start(hash)
@@ -83,7 +83,7 @@ public struct MemberList: Sendable {
 
   /// Applies an update if it overrides the current record. Returns nil if the update is stale, is about the local
   /// member or is older than the retention period, or if the list is full.
-  public mutating func merge(_ rumour: GossipUpdate, at now: Instant) -> Change? {
+  package mutating func merge(_ rumour: GossipUpdate, at now: Instant) -> Change? {
     let status = rumour.claim.status
     let age = status.isPresent ? .zero : Duration.seconds(Int64(rumour.ageSeconds))
     guard age < Self.memory else { return nil }
@@ -120,13 +120,13 @@ public struct MemberList: Sendable {
   }
 
   /// Replaces the local member's record.
-  public mutating func updateOwn(_ own: Member) {
+  package mutating func updateOwn(_ own: Member) {
     precondition(own.id == self.own.id, "\(own.id) is not \(self.own.id)")
     replace(0, by: own)
   }
 
   /// Samples up to `count` distinct members uniformly. The cost depends only on `count`.
-  public func draw(
+  package func draw(
     _ count: Int, from kind: Kind, except: MemberID? = nil, random: inout Random
   ) -> [Member] {
     let list = lists[kind.rawValue]
@@ -148,7 +148,7 @@ public struct MemberList: Sendable {
   }
 
   /// Removes and returns the dead and left members whose retention period has ended. O(1) if there are none.
-  public mutating func expire(at now: Instant) -> [Member] {
+  package mutating func expire(at now: Instant) -> [Member] {
     let end = now - Self.memory
     guard let earliestDeparture, earliestDeparture <= end else { return [] }
     var expired: [Member] = []
@@ -169,7 +169,7 @@ public struct MemberList: Sendable {
   }
 
   /// A lower bound for the next time at which `expire` removes a record.
-  public var nextExpiry: Instant? { earliestDeparture.map { $0 + Self.memory } }
+  package var nextExpiry: Instant? { earliestDeparture.map { $0 + Self.memory } }
 }
 
 // MARK: - Slots

@@ -2,7 +2,7 @@
 import NIOCore
 import Wire
 
-public enum MetadataError: Error, Equatable {
+package enum MetadataError: Error, Equatable {
   /// Names follow the rules for member IDs: 1 to 64 letters, digits, dots, underscores and hyphens.
   case invalidName(String)
   case repeatedName(String)
@@ -13,15 +13,15 @@ public enum MetadataError: Error, Equatable {
 ///
 /// The pairs are stored in their canonical wire encoding, so sending them only copies bytes. They are sorted bytewise
 /// by name, and each name and value is prefixed with its length as a varint.
-public struct Metadata: Hashable, Sendable {
-  public static let bytesMax = 512
+package struct Metadata: Hashable, Sendable {
+  package static let bytesMax = 512
 
-  public let encoded: [UInt8]
+  package let encoded: [UInt8]
 
   /// Creates empty metadata.
-  public init() { encoded = [] }
+  package init() { encoded = [] }
 
-  public init(pairs: [(name: String, value: String)]) throws(MetadataError) {
+  package init(pairs: [(name: String, value: String)]) throws(MetadataError) {
     var buffer = ByteBuffer()
     var last: String?
     for (name, value) in pairs.ordered(by: { $0.name < $1.name }) {
@@ -40,7 +40,7 @@ public struct Metadata: Hashable, Sendable {
   }
 
   /// Returns nil unless `bytes` is a canonical encoding of valid pairs.
-  public init?(encoded bytes: UnsafeRawBufferPointer) {
+  package init?(encoded bytes: UnsafeRawBufferPointer) {
     guard bytes.count <= Self.bytesMax else { return nil }
     var position = 0
     var last = UnsafeRawBufferPointer(start: nil, count: 0)
@@ -55,9 +55,9 @@ public struct Metadata: Hashable, Sendable {
     encoded = Array(bytes)
   }
 
-  public var isEmpty: Bool { encoded.isEmpty }
+  package var isEmpty: Bool { encoded.isEmpty }
 
-  public var pairs: [(name: String, value: String)] {
+  package var pairs: [(name: String, value: String)] {
     var found: [(name: String, value: String)] = []
     encoded.withUnsafeBytes { bytes in
       var position = 0
@@ -71,10 +71,10 @@ public struct Metadata: Hashable, Sendable {
     return found
   }
 
-  public subscript(name: String) -> String? { pairs.first { $0.name == name }?.value }
+  package subscript(name: String) -> String? { pairs.first { $0.name == name }?.value }
 
   /// Writes the pairs as a JSON object, such as {"gateway":"10.0.0.7:8420","zone":"b"}.
-  public func writeJSON(into buffer: inout ByteBuffer) {
+  package func writeJSON(into buffer: inout ByteBuffer) {
     buffer.writeStaticString("{")
     for (index, pair) in pairs.enumerated() {
       if index > 0 { buffer.writeStaticString(",") }

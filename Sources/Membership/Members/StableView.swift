@@ -2,12 +2,12 @@
 
 /// Decides when to publish a view. Each view may move shards, so a view is published only when no member is suspect and
 /// nothing has changed for `quiet`, or at the latest after `hold`. The caller reports changes and supplies the members.
-public struct StableView: Sendable {
+package struct StableView: Sendable {
   /// Long enough to combine related changes. Correlated crashes are detected within milliseconds of each other, and
   /// gossip spreads simultaneous joins within a few rounds of 100 ms.
-  public static let quiet = Duration.milliseconds(300)
+  package static let quiet = Duration.milliseconds(300)
   /// The longest time for which a change stays unpublished.
-  public static let hold = Duration.seconds(10)
+  package static let hold = Duration.seconds(10)
 
   private var firstChange: Instant?
   private var lastChange: Instant?
@@ -16,7 +16,7 @@ public struct StableView: Sendable {
   private var publishedID: UInt64?
 
   /// - Parameter isJoining: Whether peers are expected, in which case the first view waits for `joined()`.
-  public init(isJoining: Bool, at now: Instant) {
+  package init(isJoining: Bool, at now: Instant) {
     self.isJoining = isJoining
     firstChange = now
     // A node without peers publishes its first view immediately.
@@ -24,19 +24,19 @@ public struct StableView: Sendable {
   }
 
   /// Records that a member joined, died, left or restarted.
-  public mutating func changed(at now: Instant) {
+  package mutating func changed(at now: Instant) {
     if firstChange == nil { firstChange = now }
     lastChange = now
   }
 
   /// Sets the current number of suspects.
-  public mutating func suspects(count: Int) { suspectCount = count }
+  package mutating func suspects(count: Int) { suspectCount = count }
 
   /// Records that the first state sync has finished.
-  public mutating func joined() { isJoining = false }
+  package mutating func joined() { isJoining = false }
 
   /// When the next view is due, which may be in the past. Nil if nothing has changed since the last view.
-  public var deadline: Instant? {
+  package var deadline: Instant? {
     guard let firstChange, let lastChange else { return nil }
     let end = firstChange + Self.hold
     return suspectCount > 0 || isJoining ? end : min(end, lastChange + Self.quiet)
@@ -44,7 +44,7 @@ public struct StableView: Sendable {
 
   /// Returns a view if one is due and differs from the previous one.
   /// - Parameter members: The present members, including the local one.
-  public mutating func publish(
+  package mutating func publish(
     _ members: some Sequence<(id: MemberID, generation: UInt64)>, at now: Instant
   ) -> View? {
     guard let deadline, deadline <= now else { return nil }
@@ -58,7 +58,7 @@ public struct StableView: Sendable {
   }
 
   /// Postpones the deadline by the duration of a local stall.
-  public mutating func shift(by lateness: Duration) {
+  package mutating func shift(by lateness: Duration) {
     firstChange? += lateness
     lastChange? += lateness
   }
@@ -67,12 +67,12 @@ public struct StableView: Sendable {
 // MARK: - Views
 
 /// The set of members that shard placement uses. Views with the same members and generations have the same ID.
-public struct View: Hashable, Sendable {
-  public let id: UInt64
+package struct View: Hashable, Sendable {
+  package let id: UInt64
   private let ids: [MemberID]
 
   /// - Parameter members: Distinct members, in any order.
-  public init(members: some Sequence<(id: MemberID, generation: UInt64)>) {
+  package init(members: some Sequence<(id: MemberID, generation: UInt64)>) {
     var hash: UInt64 = 0
     var ids: [MemberID] = []
     for (id, generation) in members {
@@ -83,12 +83,12 @@ public struct View: Hashable, Sendable {
     self.ids = ids
   }
 
-  public var count: Int { ids.count }
+  package var count: Int { ids.count }
 
   /// The sorted member IDs. They are sorted on demand because most callers need only the view's ID.
-  public var members: [MemberID] { ids.sorted() }
+  package var members: [MemberID] { ids.sorted() }
 
-  public static func == (left: View, right: View) -> Bool { left.id == right.id }
+  package static func == (left: View, right: View) -> Bool { left.id == right.id }
 
-  public func hash(into hasher: inout Hasher) { hasher.combine(id) }
+  package func hash(into hasher: inout Hasher) { hasher.combine(id) }
 }

@@ -3,14 +3,14 @@ import Wire
 
 /// The XOR of the hashes of each record's ID and claim. Updates are O(1) and their order does not matter. The hash must
 /// be identical on every platform and in every version, or nodes would sync forever.
-public struct ViewDigest: Hashable, Sendable {
-  public static let bucketCount = 256
+package struct ViewDigest: Hashable, Sendable {
+  package static let bucketCount = 256
 
-  public private(set) var hash: UInt64 = 0
+  package private(set) var hash: UInt64 = 0
   /// The same hash for each of 256 ranges of IDs, which narrows down where two lists differ.
-  public private(set) var buckets = [UInt64](repeating: 0, count: bucketCount)
+  package private(set) var buckets = [UInt64](repeating: 0, count: bucketCount)
 
-  public init() {}
+  package init() {}
 
   /// Adds a record that is absent, or removes one that is present.
   mutating func toggle(idHash: UInt64, claim: Claim) {
@@ -26,7 +26,7 @@ public struct ViewDigest: Hashable, Sendable {
       UInt64(claim.incarnation) << 8 | UInt64(claim.status.rawValue))
   }
 
-  public static func bucket(of id: MemberID) -> Int { bucket(idHash: id.place) }
+  package static func bucket(of id: MemberID) -> Int { bucket(idHash: id.place) }
 
   static func bucket(idHash: UInt64) -> Int { Int(idHash >> 56) }
 

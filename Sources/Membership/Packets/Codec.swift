@@ -60,19 +60,19 @@ import Wire
 ///     1       number of keys, at most 8, then 4 bytes per key id, primary key first
 ///     name    accuser, if flagged in the first byte
 ///     varint  age in seconds, only if dead or left
-public enum Codec {
+package enum Codec {
   /// Avoids IP fragmentation on any IPv6 path (the minimum MTU is 1280, RFC 8200 §5), since a lost fragment loses the
   /// packet.
-  public static let datagramBytesMax = 1200
-  public static let frameBytesMax = 65_536
+  package static let datagramBytesMax = 1200
+  package static let frameBytesMax = 65_536
   /// The largest integer that JSON numbers represent exactly (RFC 8259 §6). In milliseconds it reaches the year
   /// 287,396.
-  public static let generationMax: UInt64 = 1 << 53 - 1
+  package static let generationMax: UInt64 = 1 << 53 - 1
 
   // MARK: - Encoding
 
   /// Writes the message. The caller may append encoded updates directly after it.
-  public static func encode(_ message: Message, into buffer: inout ByteBuffer) {
+  package static func encode(_ message: Message, into buffer: inout ByteBuffer) {
     // This fits a typical ping, so the buffer grows once instead of four times.
     buffer.reserveCapacity(minimumWritableBytes: 64)
     buffer.writeInteger(message.kind.rawValue)
@@ -120,7 +120,7 @@ public enum Codec {
     }
   }
 
-  public static func encode(
+  package static func encode(
     _ message: Message, rumours: some Sequence<[UInt8]>, into buffer: inout ByteBuffer
   ) {
     encode(message, into: &buffer)
@@ -128,7 +128,7 @@ public enum Codec {
   }
 
   /// Returns the size of the encoded message.
-  public static func byteCount(_ message: Message) -> Int {
+  package static func byteCount(_ message: Message) -> Int {
     var buffer = ByteBuffer()
     encode(message, into: &buffer)
     return buffer.readableBytes
@@ -137,7 +137,7 @@ public enum Codec {
   // MARK: - Decoding
 
   /// Accepts only canonical encodings: no bytes may remain, and encoding the result reproduces the input.
-  public static func decode(_ bytes: ByteBufferView) throws(PacketError) -> Packet {
+  package static func decode(_ bytes: ByteBufferView) throws(PacketError) -> Packet {
     // `withUnsafeBytes` does not preserve typed errors, so the closure returns a `Result`.
     let result = bytes.withUnsafeBytes { bytes in
       Result { () throws(PacketError) -> Packet in
@@ -238,12 +238,12 @@ extension ByteBuffer {
 
 extension Codec {
   /// An upper bound that fits into a datagram together with any message. A typical update has about 25 bytes.
-  public static let rumourBytesMax =
+  package static let rumourBytesMax =
     1 + (1 + MemberID.bytesMax) + 8 + 5 + 18 + 2 + Metadata.bytesMax + 1 + 4 * Profile.keysMax
     + (1 + MemberID.bytesMax)
 
   /// Encodes the accuser and refusal flag only for suspects, and the age only for dead and left members.
-  public static func encode(_ rumour: GossipUpdate) -> [UInt8] {
+  package static func encode(_ rumour: GossipUpdate) -> [UInt8] {
     let status = rumour.claim.status
     let accuser = status == .suspect ? rumour.accuser : nil
     var flags = status.rawValue

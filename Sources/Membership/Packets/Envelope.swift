@@ -6,14 +6,14 @@ import Wire
 /// a session key from the shared key, so a counter is a sufficient nonce (RFC 5116 §3.2). Without keys, a checksum and
 /// the cluster ID protect against accidents but not against attackers.
 /// - SeeAlso: `Codec` for the format, and docs/decisions/010-membership.md for the reasons.
-public struct Envelope: Sendable {
-  public static let labelBytesMax = 255
+package struct Envelope: Sendable {
+  static let labelBytesMax = 255
   static let tagBytes = AES256GCM.tagBytes
 
-  public let label: String
+  package let label: String
   /// Must come from a cryptographic random generator. Reusing a session ID with the same key would reuse nonces.
-  public let session: UInt64
-  public var keyring: Keyring? {
+  package let session: UInt64
+  package var keyring: Keyring? {
     didSet {
       guard keyring != oldValue else { return }
       sealer = nil
@@ -28,7 +28,7 @@ public struct Envelope: Sendable {
   private(set) var sessions = SessionTable()
 
   /// - Parameter keyring: Nil disables encryption.
-  public init(keyring: Keyring?, label: String, session: UInt64) {
+  package init(keyring: Keyring?, label: String, session: UInt64) {
     labelBytes = Array(label.utf8)
     precondition(labelBytes.count <= Self.labelBytesMax, "a label of \(labelBytes.count) bytes")
     self.keyring = keyring
@@ -38,20 +38,20 @@ public struct Envelope: Sendable {
   }
 
   /// The largest body (message and updates) that fits into `Codec.datagramBytesMax`.
-  public var datagramBodyBytesMax: Int {
+  package var datagramBodyBytesMax: Int {
     Codec.datagramBytesMax
       - (keyring == nil ? PacketHeader.clearBytes : SealedHeader.datagramBytes + Self.tagBytes)
   }
 
   /// The largest body that fits into `Codec.frameBytesMax`.
-  public var frameBodyBytesMax: Int {
+  package var frameBodyBytesMax: Int {
     Codec.frameBytesMax
       - (keyring == nil ? PacketHeader.clearBytes : SealedHeader.frameBytes + Self.tagBytes)
   }
 
   // MARK: - Datagrams
 
-  public mutating func seal(_ body: ByteBuffer) -> ByteBuffer {
+  package mutating func seal(_ body: ByteBuffer) -> ByteBuffer {
     guard let keyring else { return clear.seal(body, flags: []) }
     let sealer =
       self.sealer
@@ -64,7 +64,7 @@ public struct Envelope: Sendable {
   }
 
   /// Verifies a datagram and returns its body. A sealed datagram is accepted only once. An error changes no state.
-  public mutating func open(_ bytes: ByteBufferView) throws(OpenError) -> ByteBufferView {
+  package mutating func open(_ bytes: ByteBufferView) throws(OpenError) -> ByteBufferView {
     guard bytes.count <= Codec.datagramBytesMax else {
       throw .tooLong(bytes: bytes.count, bytesMax: Codec.datagramBytesMax)
     }
@@ -94,7 +94,7 @@ public struct Envelope: Sendable {
   // MARK: - Streams
 
   /// Seals the next frame of a stream. The accepting side must open a frame before it seals one.
-  public mutating func seal(_ body: ByteBuffer, on stream: inout StreamEnvelope) -> ByteBuffer {
+  package mutating func seal(_ body: ByteBuffer, on stream: inout StreamEnvelope) -> ByteBuffer {
     let flags = stream.flags(isOutgoing: true)
     guard let keyring else { return clear.seal(body, flags: flags) }
     let key = keyring.primary
@@ -115,7 +115,7 @@ public struct Envelope: Sendable {
 
   /// Verifies the next frame of a stream and returns its body. An error changes no state, but the caller must close the
   /// stream.
-  public mutating func open(
+  package mutating func open(
     _ bytes: ByteBufferView, on stream: inout StreamEnvelope
   ) throws(OpenError) -> ByteBufferView {
     guard bytes.count <= Codec.frameBytesMax else {
@@ -281,10 +281,10 @@ struct ClearEnvelope: Sendable {
 /// The encryption state of one end of a stream. Each direction has its own key, identified by the writer's session and
 /// stream number, and its frames are numbered from 0 without gaps. The receiver therefore detects dropped, repeated and
 /// reordered frames, as well as the replay of a stream that it has already seen.
-public struct StreamEnvelope: Sendable {
+package struct StreamEnvelope: Sendable {
   /// Unique among the incoming and outgoing streams of this process.
-  public let number: UInt64
-  public let isOpener: Bool
+  package let number: UInt64
+  package let isOpener: Bool
 
   var sealer: Sealer?
   private(set) var opener: SessionTable.Opener?
@@ -293,7 +293,7 @@ public struct StreamEnvelope: Sendable {
   var sent: UInt64 = 0
   private(set) var received: UInt64 = 0
 
-  public init(number: UInt64, isOpener: Bool) {
+  package init(number: UInt64, isOpener: Bool) {
     self.number = number
     self.isOpener = isOpener
   }

@@ -1,17 +1,17 @@
 // The messages that members exchange in datagrams and stream frames.
 
 /// A message with its piggybacked gossip updates.
-public struct Packet: Hashable, Sendable {
-  public var message: Message
-  public var rumours: [GossipUpdate]
+package struct Packet: Hashable, Sendable {
+  package var message: Message
+  package var rumours: [GossipUpdate]
 
-  public init(message: Message, rumours: [GossipUpdate] = []) {
+  package init(message: Message, rumours: [GossipUpdate] = []) {
     self.message = message
     self.rumours = rumours
   }
 }
 
-public enum Message: Hashable, Sendable {
+package enum Message: Hashable, Sendable {
   /// A liveness check, sent as a datagram or, in case UDP is blocked, as the first frame of a stream.
   case ping(Ping)
   /// The response to a ping.
@@ -35,7 +35,7 @@ public enum Message: Hashable, Sendable {
 }
 
 /// The first byte of a message.
-public enum PacketKind: UInt8, CaseIterable, Sendable {
+package enum PacketKind: UInt8, CaseIterable, Sendable {
   case ping = 1
   case ack, pingRequest, nack, gossip, hello, bye, offer, answer, rest
 
@@ -61,30 +61,30 @@ extension Message {
 
 /// The digest of the sender's member list, and how long it has been unchanged. Old digests that differ indicate a
 /// missed update, whereas recent ones may differ because gossip is still in flight.
-public struct ViewMark: Hashable, Sendable {
+package struct ViewMark: Hashable, Sendable {
   /// `settled` counts tenths of a second and saturates at this value.
-  public static let settledMax = UInt8.max
+  static let settledMax = UInt8.max
 
-  public var hash: UInt64
-  public var settled: UInt8
+  package var hash: UInt64
+  package var settled: UInt8
 
-  public init(hash: UInt64, settled: UInt8) {
+  package init(hash: UInt64, settled: UInt8) {
     self.hash = hash
     self.settled = settled
   }
 }
 
-public struct Ping: Hashable, Sendable {
-  public var sequence: UInt32
-  public var from: MemberID
-  public var generation: UInt64
+package struct Ping: Hashable, Sendable {
+  package var sequence: UInt32
+  package var from: MemberID
+  package var generation: UInt64
   /// Only this member responds, because another process may have taken over the address.
-  public var target: MemberID
+  package var target: MemberID
   /// The target's generation according to the sender, or 0 if unknown.
-  public var targetGeneration: UInt64
-  public var view: ViewMark
+  package var targetGeneration: UInt64
+  package var view: ViewMark
 
-  public init(
+  package init(
     sequence: UInt32, from: MemberID, generation: UInt64, target: MemberID,
     targetGeneration: UInt64, view: ViewMark
   ) {
@@ -97,14 +97,14 @@ public struct Ping: Hashable, Sendable {
   }
 }
 
-public struct Ack: Hashable, Sendable {
+package struct Ack: Hashable, Sendable {
   /// The sequence number of the ping.
-  public var sequence: UInt32
-  public var from: MemberID
-  public var generation: UInt64
-  public var view: ViewMark
+  package var sequence: UInt32
+  package var from: MemberID
+  package var generation: UInt64
+  package var view: ViewMark
 
-  public init(sequence: UInt32, from: MemberID, generation: UInt64, view: ViewMark) {
+  package init(sequence: UInt32, from: MemberID, generation: UInt64, view: ViewMark) {
     self.sequence = sequence
     self.from = from
     self.generation = generation
@@ -112,15 +112,15 @@ public struct Ack: Hashable, Sendable {
   }
 }
 
-public struct PingRequest: Hashable, Sendable {
-  public var sequence: UInt32
-  public var from: MemberID
-  public var target: MemberID
-  public var endpoint: Endpoint
+package struct PingRequest: Hashable, Sendable {
+  package var sequence: UInt32
+  package var from: MemberID
+  package var target: MemberID
+  package var endpoint: Endpoint
   /// The time until the requester's deadline. The nack is sent after 80 % of it.
-  public var remainingMilliseconds: UInt16
+  package var remainingMilliseconds: UInt16
 
-  public init(
+  package init(
     sequence: UInt32, from: MemberID, target: MemberID, endpoint: Endpoint,
     remainingMilliseconds: UInt16
   ) {
@@ -132,41 +132,41 @@ public struct PingRequest: Hashable, Sendable {
   }
 }
 
-public struct Nack: Hashable, Sendable {
+package struct Nack: Hashable, Sendable {
   /// The sequence number of the ping request.
-  public var sequence: UInt32
-  public var from: MemberID
+  package var sequence: UInt32
+  package var from: MemberID
 
-  public init(sequence: UInt32, from: MemberID) {
+  package init(sequence: UInt32, from: MemberID) {
     self.sequence = sequence
     self.from = from
   }
 }
 
-public struct Gossip: Hashable, Sendable {
-  public var from: MemberID
+package struct Gossip: Hashable, Sendable {
+  package var from: MemberID
 
-  public init(from: MemberID) { self.from = from }
+  package init(from: MemberID) { self.from = from }
 }
 
-public struct Hello: Hashable, Sendable {
-  public var from: MemberID
-  public var generation: UInt64
+package struct Hello: Hashable, Sendable {
+  package var from: MemberID
+  package var generation: UInt64
 
-  public init(from: MemberID, generation: UInt64) {
+  package init(from: MemberID, generation: UInt64) {
     self.from = from
     self.generation = generation
   }
 }
 
-public struct Offer: Hashable, Sendable {
-  public var from: MemberID
-  public var generation: UInt64
-  public var isJoin: Bool
+package struct Offer: Hashable, Sendable {
+  package var from: MemberID
+  package var generation: UInt64
+  package var isJoin: Bool
   /// Exactly `ViewDigest.bucketCount` hashes.
-  public var buckets: [UInt64]
+  package var buckets: [UInt64]
 
-  public init(from: MemberID, generation: UInt64, isJoin: Bool, buckets: [UInt64]) {
+  package init(from: MemberID, generation: UInt64, isJoin: Bool, buckets: [UInt64]) {
     precondition(buckets.count == ViewDigest.bucketCount, "\(buckets.count) buckets")
     self.from = from
     self.generation = generation
@@ -175,14 +175,14 @@ public struct Offer: Hashable, Sendable {
   }
 }
 
-public struct SyncResponse: Hashable, Sendable {
-  public var from: MemberID
-  public var generation: UInt64
+package struct SyncResponse: Hashable, Sendable {
+  package var from: MemberID
+  package var generation: UInt64
   /// The buckets in which the two digests differ. Every frame of the response repeats them.
-  public var differing: BucketSet
-  public var isLast: Bool
+  package var differing: BucketSet
+  package var isLast: Bool
 
-  public init(from: MemberID, generation: UInt64, differing: BucketSet, isLast: Bool) {
+  package init(from: MemberID, generation: UInt64, differing: BucketSet, isLast: Bool) {
     self.from = from
     self.generation = generation
     self.differing = differing
@@ -190,23 +190,23 @@ public struct SyncResponse: Hashable, Sendable {
   }
 }
 
-public struct SyncRecords: Hashable, Sendable {
-  public var from: MemberID
-  public var isLast: Bool
+package struct SyncRecords: Hashable, Sendable {
+  package var from: MemberID
+  package var isLast: Bool
 
-  public init(from: MemberID, isLast: Bool) {
+  package init(from: MemberID, isLast: Bool) {
     self.from = from
     self.isLast = isLast
   }
 }
 
 /// A set of digest buckets.
-public struct BucketSet: Hashable, Sendable {
+package struct BucketSet: Hashable, Sendable {
   static let byteCount = ViewDigest.bucketCount / 8
   /// Bucket 0 is the lowest bit of the first byte.
   fileprivate(set) var bytes = [UInt8](repeating: 0, count: byteCount)
 
-  public init() {}
+  package init() {}
 
   init(bytes: [UInt8]) {
     precondition(bytes.count == Self.byteCount, "\(bytes.count) bytes of buckets")
@@ -214,12 +214,12 @@ public struct BucketSet: Hashable, Sendable {
   }
 
   /// Creates the set of buckets in which two digests differ.
-  public init(differing left: [UInt64], _ right: [UInt64]) {
+  package init(differing left: [UInt64], _ right: [UInt64]) {
     precondition(left.count == ViewDigest.bucketCount && left.count == right.count, "all buckets")
     for index in left.indices where left[index] != right[index] { insert(index) }
   }
 
-  public var isEmpty: Bool { bytes.allSatisfy { $0 == 0 } }
-  public mutating func insert(_ bucket: Int) { bytes[bucket / 8] |= 1 << UInt8(bucket % 8) }
-  public func contains(_ bucket: Int) -> Bool { bytes[bucket / 8] >> UInt8(bucket % 8) & 1 == 1 }
+  package var isEmpty: Bool { bytes.allSatisfy { $0 == 0 } }
+  package mutating func insert(_ bucket: Int) { bytes[bucket / 8] |= 1 << UInt8(bucket % 8) }
+  package func contains(_ bucket: Int) -> Bool { bytes[bucket / 8] >> UInt8(bucket % 8) & 1 == 1 }
 }

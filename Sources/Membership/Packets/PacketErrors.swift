@@ -1,7 +1,7 @@
 // The reasons for rejecting a packet.
 
 /// The reason label of the metric for rejected packets.
-public enum PacketRefusal: Int, CaseIterable, Hashable, Sendable {
+package enum PacketRefusal: Int, CaseIterable, Hashable, Sendable {
   case size, version, flags, clear, sealed, cluster, checksum, unknownKey, forged, own, replayed
   case order, session, malformed
   /// The packet is well-formed but not allowed in the current state.
@@ -11,7 +11,7 @@ public enum PacketRefusal: Int, CaseIterable, Hashable, Sendable {
 }
 
 /// The envelope rejected a packet. The packet changed no state.
-public enum OpenError: Error, Hashable, Sendable {
+package enum OpenError: Error, Hashable, Sendable {
   case tooShort(bytes: Int)
   case tooLong(bytes: Int, bytesMax: Int)
   case unknownVersion(UInt8)
@@ -37,7 +37,7 @@ public enum OpenError: Error, Hashable, Sendable {
   /// The frame belongs to another stream.
   case otherSession(UInt64)
 
-  public var reason: PacketRefusal {
+  package var reason: PacketRefusal {
     switch self {
     case .tooShort, .tooLong: .size
     case .unknownVersion: .version
@@ -57,17 +57,17 @@ public enum OpenError: Error, Hashable, Sendable {
 }
 
 /// The envelope accepted a packet, but its body cannot be decoded.
-public enum PacketError: Error, Hashable, Sendable {
+package enum PacketError: Error, Hashable, Sendable {
   case unknownKind(UInt8)
   case cutOff(PacketField)
   /// A field has an invalid or non-canonical value. `at` is a byte offset in the body.
   case invalid(PacketField, at: Int)
   case trailing(bytes: Int)
 
-  public var reason: PacketRefusal { .malformed }
+  package var reason: PacketRefusal { .malformed }
 }
 
-public enum PacketField: String, Hashable, Sendable {
+package enum PacketField: String, Hashable, Sendable {
   case kind, sequence, member, generation, incarnation, view, endpoint, time, mark, buckets
   case status, metadata, keys, accuser, age
 }

@@ -2,11 +2,11 @@
 
 /// The update buffer of SWIM §4.1. Each update is piggybacked on λ·log N packets and then dropped. The cost of an
 /// operation does not depend on the queue length.
-public struct Dissemination: Sendable {
+package struct Dissemination: Sendable {
   /// Enough to fill packets for several seconds. A full queue drops the update that was sent most often.
-  public static let entriesMax = 4096
+  package static let entriesMax = 4096
   /// The number of accusers per suspicion whose updates are forwarded (Lifeguard's K + 1).
-  public static let accusersMax = Suspicion.furtherMax + 1
+  package static let accusersMax = Suspicion.furtherMax + 1
   /// `select` skips updates that do not fit into the packet, and stops after skipping this many.
   private static let skippedMax = 16
   private static let sendsMax = 63
@@ -31,21 +31,21 @@ public struct Dissemination: Sendable {
   private var picked: [Int32] = []
 
   /// How many times each update is sent.
-  public private(set) var limit: Int
+  package private(set) var limit: Int
 
-  public init(members: Int) { limit = Self.limit(members: members) }
+  package init(members: Int) { limit = Self.limit(members: members) }
 
   /// Returns 3·⌈log2(N + 1)⌉, and at least 8. memberlist uses a factor of 4, but anti-entropy repairs the occasional
   /// miss. In small clusters, 8 sends tolerate 30 % packet loss.
-  public static func limit(members: Int) -> Int {
+  package static func limit(members: Int) -> Int {
     min(sendsMax, max(8, 3 * ceilingOfLog2(members + 1)))
   }
 
-  public var count: Int { entries.count - free.count }
-  public var isEmpty: Bool { count == 0 }
+  package var count: Int { entries.count - free.count }
+  package var isEmpty: Bool { count == 0 }
 
   /// Call this when the number of members changes.
-  public mutating func setLimit(members: Int) {
+  package mutating func setLimit(members: Int) {
     limit = Self.limit(members: members)
     while occupied != 0 {
       let most = 63 - occupied.leadingZeroBitCount
@@ -56,7 +56,7 @@ public struct Dissemination: Sendable {
 
   /// Adds an update and removes older claims about the same member. Does nothing if the same or a newer claim is
   /// queued. Suspicions from up to `accusersMax` different accusers are queued separately.
-  public mutating func enqueue(_ update: GossipUpdate, encoded: [UInt8]) {
+  package mutating func enqueue(_ update: GossipUpdate, encoded: [UInt8]) {
     var older: [Int] = []
     var accusers = 0
     var cursor = byID.start(update.id.place)
@@ -86,7 +86,7 @@ public struct Dissemination: Sendable {
   /// Appends updates of at most `bytesMax` bytes in total and counts them as sent. Updates about the receiver come
   /// first, so that a suspect can refute early (Lifeguard's buddy system). The others are ordered by send count, then
   /// by age.
-  public mutating func select(
+  package mutating func select(
     bytesMax: Int, for receiver: MemberID?, into packet: inout [[UInt8]]
   ) {
     guard occupied != 0 else { return }
@@ -121,7 +121,7 @@ public struct Dissemination: Sendable {
   }
 
   /// Drops all updates about a member.
-  public mutating func remove(_ id: MemberID) {
+  package mutating func remove(_ id: MemberID) {
     var found: [Int] = []
     var cursor = byID.start(id.place)
     while let slot = byID.next(id.place, &cursor) {

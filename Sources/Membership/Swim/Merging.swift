@@ -187,7 +187,7 @@ extension MemberList.Change {
 }
 
 extension Event {
-  public var kind: EventKind {
+  package var kind: EventKind {
     switch self {
     case .joined: .joined
     case .suspected: .suspected

@@ -19,12 +19,12 @@ import Wire
 /// - The next probe period is scheduled, and every probe, relay and stream deadline has a timer.
 /// - Each join attempt in progress has an open stream.
 /// - Members, queued updates, probes, relays and incoming streams stay within their limits.
-public struct Swim: Sendable {
+package struct Swim: Sendable {
   /// After a longer stall, other members may have declared this node dead.
   private static let longPause = Duration.seconds(2)
 
   /// The most recently published view, or nil before the first.
-  public private(set) var view: View?
+  package private(set) var view: View?
 
   var node: LocalNode
   var prober = Prober()
@@ -45,7 +45,7 @@ public struct Swim: Sendable {
   ///   - peers: The configured and remembered addresses to join through.
   ///   - seed: The seed for all randomness. Use a different one for each start.
   ///   - session: The encryption session ID. It must never be reused with the same key.
-  public init(
+  package init(
     _ configuration: SwimConfiguration, id: MemberID, profile: Profile, generation: UInt64,
     keyring: Keyring?, label: String, peers: [Endpoint], seed: UInt64, session: UInt64,
     at now: Instant, into actions: inout [Action]
@@ -80,7 +80,7 @@ public struct Swim: Sendable {
   // MARK: - Inputs
 
   /// Handles a datagram, which may contain arbitrary bytes.
-  public mutating func receive(
+  package mutating func receive(
     _ bytes: ByteBufferView, from source: Endpoint, at now: Instant, into actions: inout [Action]
   ) {
     guard begin(at: now, &actions) else { return }
@@ -88,7 +88,7 @@ public struct Swim: Sendable {
     end(&actions)
   }
 
-  public mutating func stream(
+  package mutating func stream(
     _ event: StreamEvent, _ stream: StreamID, at now: Instant, into actions: inout [Action]
   ) {
     guard begin(at: now, &actions) else { return }
@@ -97,7 +97,7 @@ public struct Swim: Sendable {
   }
 
   /// Reports evidence that a member may have failed.
-  public mutating func hint(
+  package mutating func hint(
     _ evidence: Evidence, about member: MemberID, at now: Instant, into actions: inout [Action]
   ) {
     guard begin(at: now, &actions) else { return }
@@ -107,7 +107,7 @@ public struct Swim: Sendable {
 
   /// Reports an ICMP "port unreachable" for a datagram sent with `.sendAsking`. ICMP can be forged, so a refusal leads
   /// to at most a suspicion.
-  public mutating func refused(
+  package mutating func refused(
     by endpoint: Endpoint, at now: Instant, into actions: inout [Action]
   ) {
     guard begin(at: now, &actions) else { return }
@@ -118,14 +118,14 @@ public struct Swim: Sendable {
   }
 
   /// Runs the timers that are due.
-  public mutating func advance(to now: Instant, into actions: inout [Action]) {
+  package mutating func advance(to now: Instant, into actions: inout [Action]) {
     guard begin(at: now, &actions) else { return }
     while !isStopped, let alarm = node.timers.takeAlarm(at: node.now) { fire(alarm) }
     while !isStopped, let timeout = node.timers.takeTimeout(at: node.now) { fire(timeout) }
     end(&actions)
   }
 
-  public mutating func perform(_ command: Command, at now: Instant, into actions: inout [Action]) {
+  package mutating func perform(_ command: Command, at now: Instant, into actions: inout [Action]) {
     guard begin(at: now, &actions) else { return }
     switch command {
     case .leave:
@@ -144,7 +144,7 @@ public struct Swim: Sendable {
   // MARK: - Steps
 
   /// When to call `advance` next. It is in the past only if a timer is overdue.
-  public var nextDeadline: Instant? {
+  package var nextDeadline: Instant? {
     isStopped ? nil : node.timers.earliest.map { $0 + node.time.stalled }
   }
 
@@ -271,29 +271,29 @@ public struct Swim: Sendable {
 // MARK: - Queries
 
 extension Swim {
-  public var configuration: SwimConfiguration { node.configuration }
-  public var counters: SwimCounters { node.counters }
+  package var configuration: SwimConfiguration { node.configuration }
+  package var counters: SwimCounters { node.counters }
   /// Whether the node has left or was superseded. A stopped node ignores all inputs.
-  public var isStopped: Bool { node.isStopped }
-  public var id: MemberID { node.memberList.own.id }
+  package var isStopped: Bool { node.isStopped }
+  package var id: MemberID { node.memberList.own.id }
   /// The local member's record.
-  public var own: Member { node.memberList.own }
-  public var claim: Claim { node.memberList.own.claim }
+  package var own: Member { node.memberList.own }
+  package var claim: Claim { node.memberList.own.claim }
   /// All records, including dead and left members, starting with the local member.
-  public var members: some Sequence<Member> { node.memberList.members }
-  public var memberCount: Int { node.memberList.count }
-  public func count(_ status: Status) -> Int { node.memberList.count(status) }
+  package var members: some Sequence<Member> { node.memberList.members }
+  package var memberCount: Int { node.memberList.count }
+  package func count(_ status: Status) -> Int { node.memberList.count(status) }
   /// Returns the record for `id`, which may be the local member, in O(1).
-  public func member(_ id: MemberID) -> Member? { node.memberList[id] }
+  package func member(_ id: MemberID) -> Member? { node.memberList[id] }
   /// The digest of all records. Nodes with equal records have equal hashes.
-  public var viewHash: UInt64 { node.memberList.digest.hash }
+  package var viewHash: UInt64 { node.memberList.digest.hash }
   /// From 0 (healthy) to 8.
-  public var localHealthScore: Int { node.health.score }
+  package var localHealthScore: Int { node.health.score }
   /// The smoothed round-trip time of direct pings, or nil before the first ack.
-  public var roundTrip: Duration? { prober.roundTrips.estimate }
-  public var queuedRumours: Int { node.dissemination.count }
-  public var openStreams: Int { node.streams.count }
-  public var openProbes: Int { prober.probes.count }
+  package var roundTrip: Duration? { prober.roundTrips.estimate }
+  package var queuedRumours: Int { node.dissemination.count }
+  package var openStreams: Int { node.streams.count }
+  package var openProbes: Int { prober.probes.count }
   /// Lets tests check that the number of timers is bounded.
   package var timerCount: Int { node.timers.count }
 

@@ -1,7 +1,7 @@
 // The inputs and outputs of the membership state machine.
 import NIOCore
 
-public enum Action: Sendable {
+package enum Action: Sendable {
   case send(ByteBuffer, to: Endpoint)
   /// Sends from a socket connected to `to`, so that the caller can report an ICMP error with `Swim.refused`.
   case sendAsking(ByteBuffer, to: Endpoint)
@@ -18,26 +18,26 @@ public enum Action: Sendable {
   case stop(StopReason)
 }
 
-public enum StopReason: Hashable, Sendable {
+package enum StopReason: Hashable, Sendable {
   case left
   /// Another process is running with the same ID and a later generation.
   case superseded
 }
 
-public struct StreamID: Hashable, Comparable, Sendable, CustomStringConvertible {
-  public let rawValue: UInt64
-  public init(_ rawValue: UInt64) { self.rawValue = rawValue }
+package struct StreamID: Hashable, Comparable, Sendable, CustomStringConvertible {
+  package let rawValue: UInt64
+  package init(_ rawValue: UInt64) { self.rawValue = rawValue }
 
   /// Whether this node opened the stream.
-  public var isOwn: Bool { rawValue & 1 == 0 }
+  package var isOwn: Bool { rawValue & 1 == 0 }
 
-  public static func < (left: StreamID, right: StreamID) -> Bool { left.rawValue < right.rawValue }
-  public var description: String { String(rawValue) }
+  package static func < (left: StreamID, right: StreamID) -> Bool { left.rawValue < right.rawValue }
+  package var description: String { String(rawValue) }
 }
 
 // MARK: - Commands
 
-public enum Command: Sendable {
+package enum Command: Sendable {
   /// Announces the leave until three members (or all, if fewer) acknowledge it. `.stop(.left)` follows within a second.
   case leave
   case setMetadata(Metadata)
@@ -55,7 +55,7 @@ public enum Command: Sendable {
 ///
 /// `joined` is emitted again if a member that was declared dead refutes. A member that is first seen as dead or left
 /// causes no event.
-public enum Event: Sendable, Hashable {
+package enum Event: Sendable, Hashable {
   case joined(Member)
   case suspected(Member, by: MemberID?)
   case refuted(Member)
@@ -72,12 +72,12 @@ public enum Event: Sendable, Hashable {
 // MARK: - Evidence and stream events
 
 /// A reason to probe a member immediately. Evidence alone never marks a member as dead.
-public enum Evidence: Hashable, Sendable {
+package enum Evidence: Hashable, Sendable {
   /// A connection from the gateway to the member failed.
   case connectionFailed
 }
 
-public enum StreamEvent: Sendable {
+package enum StreamEvent: Sendable {
   /// A peer opened the stream from this source address.
   case accepted(from: Endpoint)
   case connected
@@ -87,7 +87,7 @@ public enum StreamEvent: Sendable {
   case closed(StreamEnd)
 }
 
-public enum StreamEnd: Hashable, Sendable {
+package enum StreamEnd: Hashable, Sendable {
   /// No process is listening on the port.
   case refused
   case reset
@@ -100,26 +100,26 @@ public enum StreamEnd: Hashable, Sendable {
 //
 // The state that a node keeps across restarts.
 
-public struct Snapshot: Hashable, Sendable {
-  public struct Peer: Hashable, Sendable {
-    public var id: MemberID
-    public var endpoint: Endpoint
+package struct Snapshot: Hashable, Sendable {
+  package struct Peer: Hashable, Sendable {
+    package var id: MemberID
+    package var endpoint: Endpoint
 
-    public init(id: MemberID, endpoint: Endpoint) {
+    package init(id: MemberID, endpoint: Endpoint) {
       self.id = id
       self.endpoint = endpoint
     }
   }
 
   /// The next start uses a greater generation.
-  public var generation: UInt64
+  package var generation: UInt64
   /// The last known addresses of other members, sorted by ID. At most `peersMax`.
-  public var peers: [Peer]
-  public var keys: [KeyID]
+  package var peers: [Peer]
+  package var keys: [KeyID]
 
-  public static let peersMax = 1024
+  package static let peersMax = 1024
 
-  public init(generation: UInt64, peers: [Peer], keys: [KeyID]) {
+  package init(generation: UInt64, peers: [Peer], keys: [KeyID]) {
     self.generation = generation
     self.peers = peers
     self.keys = keys

@@ -15,7 +15,7 @@ package protocol BackupSource: Sendable {
 }
 
 /// Takes backups of one embedded store, one at a time.
-public final class Backups: BackupSource, Sendable {
+package final class Backups: BackupSource, Sendable {
   /// The longest time that one attempt pauses appends while it waits for the commits in flight.
   private static let pauseMax = Duration.milliseconds(200)
   private static let attemptsMax = 40
@@ -33,7 +33,7 @@ public final class Backups: BackupSource, Sendable {
 
   /// - Parameter directory: the path of `disk`, which contains the store and its catalog.
   /// - Parameter executor: a dedicated executor that may block.
-  public convenience init(
+  package convenience init(
     of store: EmbeddedStore, _ catalog: SQLiteMeta, disk: any Disk, directory: String,
     time: any TimeSource, on executor: any Executor
   ) {
@@ -44,7 +44,7 @@ public final class Backups: BackupSource, Sendable {
 
   /// - Parameter archiver: writes the archive instead of `executor`. Unlike the snapshot, that work does not pin the
   ///   log, so it may have a low priority.
-  public init(
+  package init(
     of store: EmbeddedStore, _ catalog: SQLiteMeta, disk: any Disk, directory: String,
     time: any TimeSource, on executor: any Executor, archivingOn archiver: any Executor
   ) {
@@ -63,7 +63,7 @@ public final class Backups: BackupSource, Sendable {
 
   /// Starts a backup that contains everything acknowledged before this call.
   /// - Parameter lost: called on any thread if the backup must be aborted. The caller must still end it.
-  public func begin(lost: @escaping @Sendable (BackupFailure) -> Void) async throws(BackupFailure)
+  package func begin(lost: @escaping @Sendable (BackupFailure) -> Void) async throws(BackupFailure)
     -> Backup
   {
     guard !isRunning.exchange(true, ordering: .acquiring) else { throw .isRunning }
@@ -287,9 +287,9 @@ public final class Backups: BackupSource, Sendable {
 }
 
 /// A backup archive that is generated as it is read.
-public final class Backup: Sendable {
+package final class Backup: Sendable {
   /// The executor on which `read`, which blocks, must be called.
-  public let executor: any Executor
+  package let executor: any Executor
   private let writer: Confined<ArchiveWriter>
   private let hasEnded = Atomic<Bool>(false)
   private let release: @Sendable (@escaping @Sendable () -> Void) -> Void
@@ -304,19 +304,19 @@ public final class Backup: Sendable {
   }
 
   /// Appends about `bytesMax` bytes to `buffer`, or nothing at the end of the archive.
-  public func read(into buffer: inout ByteBuffer, bytesMax: Int) throws(BackupFailure) {
+  package func read(into buffer: inout ByteBuffer, bytesMax: Int) throws(BackupFailure) {
     try writer.value.write(into: &buffer, bytesMax: bytesMax)
   }
 
   /// The corrupt files found so far, which are also corrupt in the archive. Must be read on `executor`.
-  public var damaged: [String] { writer.value.damaged }
+  package var damaged: [String] { writer.value.damaged }
 
   /// The first corruption in the data that has been read so far. On `executor`.
-  public var firstCorruption: Corruption? { writer.value.firstCorruption }
+  package var firstCorruption: Corruption? { writer.value.firstCorruption }
 
   /// Releases the backup's resources. Must be called after reading, from any thread. Later calls do nothing.
   /// - Parameter reply: called on any thread once another backup may begin.
-  public func end(then reply: @escaping @Sendable () -> Void = {}) {
+  package func end(then reply: @escaping @Sendable () -> Void = {}) {
     guard !hasEnded.exchange(true, ordering: .relaxed) else { return }
     let (writer, release) = (writer, release)
     executor.execute {

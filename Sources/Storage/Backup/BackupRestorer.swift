@@ -4,7 +4,7 @@ import NIOCore
 import Wire
 
 /// Why an archive was not restored. Nothing of the archive is left in the directory.
-public enum RestoreFailure: Error, Sendable, Equatable {
+package enum RestoreFailure: Error, Sendable, Equatable {
   case directory(StoreOpenError)
   case notEmpty
   /// The archive is truncated after this many bytes.
@@ -16,9 +16,9 @@ public enum RestoreFailure: Error, Sendable, Equatable {
   case unreadable(String)
 }
 
-public struct BackupRestorer {
+package struct BackupRestorer {
   /// An empty file that tells the next server on this directory that it was restored. That server removes it.
-  public static let restoredMarker = "restored"
+  package static let restoredMarker = "restored"
   private static let chunkBytes = 1 << 20
 
   private let archive: CInt
@@ -26,13 +26,13 @@ public struct BackupRestorer {
   private let progress: (Int) -> Void
   /// The checksum of the bytes read so far.
   package private(set) var checksum: UInt32 = 0
-  public private(set) var bytes = 0
+  package private(set) var bytes = 0
   /// The time of the backup's snapshot.
-  public private(set) var time = Timestamp(milliseconds: 0)
+  package private(set) var time = Timestamp(milliseconds: 0)
 
   /// - Parameter archive: the descriptor of a file or pipe.
   /// - Parameter progress: called with the total number of bytes read so far.
-  public init(
+  package init(
     _ archive: CInt, to directory: String, progress: @escaping (Int) -> Void
   ) throws(RestoreFailure) {
     self.archive = archive
@@ -41,7 +41,7 @@ public struct BackupRestorer {
   }
 
   /// On return, the directory is complete and durable. After an error, the extracted files are removed.
-  public mutating func run() throws(RestoreFailure) {
+  package mutating func run() throws(RestoreFailure) {
     let directory = directory
     try directory.fill { try unpack() }
   }

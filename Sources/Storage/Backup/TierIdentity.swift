@@ -24,7 +24,7 @@ package struct TierIdentity: Sendable, Equatable {
   package var location: String?
   /// Whether a takeover was requested, and has neither completed nor been refused.
   package var isTakingOver = false
-  /// The number in this store's fences. It is 0 after a takeover by version 0.3.0.
+  /// The number in this store's fences. It is 0 if no takeover has written fences.
   package var takeoverNumber: Int64 = 0
   /// Whether the last start had `--tier-take-over-force`. A forgotten flag must not undo a later takeover.
   package var wasForced = false

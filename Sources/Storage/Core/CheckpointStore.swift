@@ -14,8 +14,6 @@ public struct CheckpointChange: Sendable {
   public var stamps: [(shard: ShardID, stamp: StampedRange)] = []
   /// The keys of shards that arrive from another lane's SQLite store.
   package var movedKeys: [(shard: ShardID, keys: ShardKeys)] = []
-  /// Whether keys may be stored in blocks, which earlier releases would ignore.
-  package var allowsKeyBlocks = false
   /// All commit groups up to this sequence number are in segments.
   public var logSequence: UInt64 = 0
   /// Idempotency keys older than this are deleted.

@@ -59,3 +59,11 @@ public struct Confined<Value>: @unchecked Sendable {
     return held
   }
 }
+
+extension Executor {
+  package func pause(_ time: Duration) async {
+    await withCheckedContinuation { continuation in
+      schedule(after: time) { continuation.resume() }
+    }
+  }
+}

@@ -140,14 +140,8 @@ package struct KeyBlock: Sendable {
   }
 }
 
-/// A log store that can checkpoint keys in blocks, which earlier releases would ignore.
-package protocol KeyBlockStore: Sendable {
-  /// Whether a checkpoint held blocks when the store was opened.
-  var hadKeyBlocks: Bool { get }
-  /// False if the operator has turned blocks off.
-  var permitsKeyBlocks: Bool { get }
-  /// Makes later checkpoints write blocks. The feature's marker must be durable. Thread-safe.
-  func startKeyBlocks()
+/// A log store that can load idempotency keys in the background.
+package protocol KeyLoadingStore: Sendable {
   /// Lets `open` reply before it has read a large number of keys. See `ShardRecovery.loadKeys`. Thread-safe.
   func deferKeyLoading()
 }

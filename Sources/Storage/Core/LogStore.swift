@@ -93,12 +93,6 @@ package protocol RecoveredTimestamps {
   var recoveredTimestamps: [ShardID: Timestamp] { get }
 }
 
-/// A store that knows at startup whether an earlier release could read all of its frames.
-package protocol RecoveredWriteStates {
-  /// Whether a live shard had a `WriteState`, or the write-ahead log had a frame of any shard that changes one.
-  var hadWriteStates: Bool { get }
-}
-
 /// The status of the servers that store a cluster's logs.
 public struct LogServers: Sendable, Equatable {
   /// The number of servers, or nil if they have not reported it.
@@ -155,13 +149,6 @@ public protocol LogClient: AnyObject {
   func log(_ shard: ShardID, undecided error: LogError)
   /// Reports a durable trim. `bytes` is the remaining size of the shard.
   func log(_ shard: ShardID, trimmed earliest: Offset, bytes: Int)
-  /// Reports the first two records found that version 0.1.0 stored with wrong lengths, which reads now repair. Called
-  /// at most once, and only by stores that do not scan their logs at startup.
-  func log(_ shard: ShardID, mended offsets: Range<Offset>)
-}
-
-extension LogClient {
-  public func log(_ shard: ShardID, mended offsets: Range<Offset>) {}
 }
 
 /// The offset range and size of a shard.
@@ -279,6 +266,8 @@ public enum LogError: Error, Sendable, Equatable {
   case damaged(file: String, position: Int, String)
   /// The NATS servers did not respond in time. Reopening the shard shows whether the queued frames were stored.
   case lost(String)
+  /// The bucket did not respond, or lacks an object.
+  case bucket(String)
   /// The shard was removed, or the store is closed.
   case gone
 }
@@ -323,11 +312,20 @@ extension Sequence<Frame> {
 }
 
 extension LogError {
+  /// Whether a remote store failed, so that a later attempt may succeed.
+  package var isTemporary: Bool {
+    switch self {
+    case .lost, .bucket: true
+    case .fenced, .full, .device, .damaged, .gone: false
+    }
+  }
+
   /// A message for the operator.
   public var reason: String {
     switch self {
     case .full: "the disk is full"
     case .device(let reason), .lost(let reason): reason
+    case .bucket(let reason): "object storage: \(reason)"
     case .damaged(let file, let position, let what):
       "\(file) is corrupt at byte \(position): \(what)"
     case .fenced(let epoch): "the shard is owned by epoch \(epoch)"

@@ -98,6 +98,6 @@ extension MetaStore {
 /// A shared store, which keeps a tombstone for each deleted key so that other nodes learn of the deletion.
 package protocol PurgingMetaStore {
   /// Purges each tombstone one to two intervals after its deletion, while `isDue` is true on at least one node. Call
-  /// this on every node, once the watches are registered. Releases before 0.3.0 cannot share a purged catalog.
+  /// this on every node, once the watches are registered.
   func purgeTombstones(every interval: Duration, while isDue: @escaping @Sendable () -> Bool)
 }

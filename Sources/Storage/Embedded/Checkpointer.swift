@@ -74,9 +74,7 @@ package final class Checkpointer: Sendable {
   package let store: any CheckpointStore
   private let disk: any Disk
   private let options: StoreOptions
-  /// Set from any thread once the feature marker of key blocks is durable.
-  let allowsKeyBlocks = Atomic(false)
-  /// Set from any thread. See `KeyBlockStore.deferKeyLoading`.
+  /// Set from any thread. See `KeyLoadingStore.deferKeyLoading`.
   let defersKeys = Atomic(false)
   private let replacement = Mutex<SegmentReplacement?>(nil)
 
@@ -95,7 +93,6 @@ package final class Checkpointer: Sendable {
       throw .files(error)
     }
     outcome.change.logSequence = plan.logSequence
-    outcome.change.allowsKeyBlocks = allowsKeyBlocks.load(ordering: .acquiring)
     outcome.change.keysSince = plan.now.earlier(by: options.keysKept)
     outcome.change.producersSince = plan.now.earlier(by: options.producersKept)
     outcome.change.removedShards = plan.removedShards
@@ -151,13 +148,6 @@ package final class Checkpointer: Sendable {
       if let part = stamp.producerPart { recovery.listedStamps.append(part) }
     }
     return deferred
-  }
-
-  /// Converts the store's key blocks to rows if the options forbid them. Returns whether blocks remain.
-  func prepareKeyBlocks() throws(MetaError) -> Bool {
-    guard let store = store as? SQLiteCheckpoint, try store.hasKeyBlocks() else { return false }
-    if !options.permitsKeyBlocks { try store.expandKeyBlocks() }
-    return options.permitsKeyBlocks
   }
 
   /// Frees the space of removed shards ahead of the checkpoint that records their removal.

@@ -4,15 +4,15 @@ import Synchronization
 import Wire
 
 /// A location where stored data is missing or does not match its checksum.
-public struct Corruption: Sendable, Equatable, CustomStringConvertible {
+package struct Corruption: Sendable, Equatable, CustomStringConvertible {
   /// Relative to the data directory.
-  public var file: String
-  public var position: Int
-  public var reason: String
+  package var file: String
+  package var position: Int
+  package var reason: String
   /// The affected shard; nil if the file is not specific to one.
-  public var shard: ShardID?
+  package var shard: ShardID?
   /// A record of `shard` that cannot be read. The corruption no longer matters once that record is trimmed.
-  public var offset = Offset.zero
+  package var offset = Offset.zero
 
   package init(
     file: String, position: Int, reason: String, shard: ShardID? = nil, offset: Offset = Offset.zero
@@ -24,14 +24,14 @@ public struct Corruption: Sendable, Equatable, CustomStringConvertible {
     self.offset = offset
   }
 
-  public var error: LogError { .damaged(file: file, position: position, reason) }
-  public var description: String { error.reason }
+  package var error: LogError { .damaged(file: file, position: position, reason) }
+  package var description: String { error.reason }
 }
 
 /// Remembers each corrupt location until its data is gone. Safe to use from any thread.
 ///
 /// Invariants: `known` has at most `knownMax` entries, oldest first, and no two have the same file and position.
-public final class CorruptionLog: Sendable {
+package final class CorruptionLog: Sendable {
   private struct State {
     var known: [Corruption] = []
     var detections = 0
@@ -44,7 +44,7 @@ public final class CorruptionLog: Sendable {
   private let state = Mutex(State())
 
   /// Sets the function that is called once for each new location, on any thread.
-  public func observe(_ observer: @escaping @Sendable (Corruption) -> Void) {
+  package func observe(_ observer: @escaping @Sendable (Corruption) -> Void) {
     state.withLock { $0.observer = observer }
   }
 

@@ -8,7 +8,7 @@ import Synchronization
 /// Records never use the reserve. All methods block, and may be called from any thread.
 ///
 /// Invariant: `isComplete` is false whenever a file may be missing or short.
-public final class DiskReserve: Sendable {
+package final class DiskReserve: Sendable {
   package static let directory = "reserve"
 
   private let disk: any Disk
@@ -21,20 +21,20 @@ public final class DiskReserve: Sendable {
 
   /// Changes nothing on disk until `refill` is called. The default size is 16 MiB, which is room for the SQLite files
   /// and the last commit group of several lanes.
-  public init(on disk: any Disk, fileCount: Int = 32, fileBytes: Int = 512 << 10) {
+  package init(on disk: any Disk, fileCount: Int = 32, fileBytes: Int = 512 << 10) {
     self.disk = disk
     self.fileCount = fileCount
     self.fileBytes = fileBytes
   }
 
   /// The size of the reserve at the last refill. Does not block.
-  public var allocatedBytes: Int { allocated.load(ordering: .relaxed) }
+  var allocatedBytes: Int { allocated.load(ordering: .relaxed) }
 
   /// Whether the disk has too little space for even a small write. SQLite reports that with several different errors.
-  public var isDiskFull: Bool { ((try? disk.freeBytes()) ?? .max) < fileBytes / 2 }
+  package var isDiskFull: Bool { ((try? disk.freeBytes()) ?? .max) < fileBytes / 2 }
 
   /// Allocates as much of the missing reserve as fits. Does nothing if the reserve is complete.
-  public func refill() {
+  package func refill() {
     guard borrowers.load(ordering: .acquiring) == 0,
       !isComplete.exchange(true, ordering: .acquiringAndReleasing)
     else { return }

@@ -5,19 +5,14 @@ import Wire
 
 /// In the data directory, `millrace.store` is the manifest, `lanes/N/wal-K.log` are the write-ahead logs and
 /// `shards/ID÷1000/ID/BASE.seg` are the segments. Each lane's checkpoint store lists the segments of its shards.
-public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteStates,
-  KeyBlockStore, ScrubbingStore
-{
-  public let report: RecoveryReport
-  public let recovered: [ShardID: ShardSummary]
+package final class EmbeddedStore: LogStore, RecoveredTimestamps, KeyLoadingStore, ScrubbingStore {
+  package let report: RecoveryReport
+  package let recovered: [ShardID: ShardSummary]
   package let recoveredTimestamps: [ShardID: Timestamp]
-  package let hadWriteStates: Bool
-  package let hadKeyBlocks: Bool
-  package let permitsKeyBlocks: Bool
   private let checkpointers: [Checkpointer]
-  public let frameBytesMax: Int
+  package let frameBytesMax: Int
   /// The corruption that readers and backups have found since the store was opened.
-  public let corruption: CorruptionLog
+  package let corruption: CorruptionLog
   private let reserve: DiskReserve?
   package let lanes: [Confined<Lane>]
   private let counters: [LaneCounters]
@@ -30,7 +25,7 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
   ///   lane count creates lanes with new numbers and deletes the old ones.
   /// - Parameter liveShards: all other shards on disk are deleted. Nil keeps all shards.
   /// - Parameter news: called on a lane's executor when a failure begins, rarely while it lasts, and when it ends.
-  public static func open(
+  package static func open(
     options: StoreOptions, disk: any Disk, lanes: [any Executor],
     blocking: (String) -> any Executor, time: any TimeSource,
     checkpoints: (Int) throws(MetaError) -> any CheckpointStore, liveShards: Set<ShardID>?,
@@ -40,14 +35,6 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     options.check()
     var recovery = StoreRecovery(options: options, disk: disk, time: time, liveShards: liveShards)
     let opened = try recovery.run(laneCount: lanes.count, checkpoints)
-    var hasKeyBlocks = false
-    for lane in opened {
-      do {
-        if try lane.checkpointer.prepareKeyBlocks() { hasKeyBlocks = true }
-      } catch {
-        throw .checkpoint(lane: lane.number, error)
-      }
-    }
     let reader = SegmentReader(disk: disk, options: options)
     let readers = (0..<options.readers).map { blocking("read-\($0)") }
     let corruption = CorruptionLog()
@@ -67,16 +54,12 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
       store.append(Lane(context, recovered: lane))
     }
     return EmbeddedStore(
-      report: recovery.report, lanes: store, reader: reader, frameBytesMax: options.frameBytesMax,
-      hasKeyBlocks: hasKeyBlocks)
+      report: recovery.report, lanes: store, reader: reader, frameBytesMax: options.frameBytesMax)
   }
 
   private init(
-    report: RecoveryReport, lanes: [Lane], reader: SegmentReader, frameBytesMax: Int,
-    hasKeyBlocks: Bool
+    report: RecoveryReport, lanes: [Lane], reader: SegmentReader, frameBytesMax: Int
   ) {
-    hadKeyBlocks = hasKeyBlocks
-    permitsKeyBlocks = lanes[0].options.permitsKeyBlocks
     checkpointers = lanes.map(\.context.checkpointer)
     self.report = report
     self.frameBytesMax = frameBytesMax
@@ -91,18 +74,9 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
         times[id] = shard.lastTimestamp
       }
     }
-    hadWriteStates =
-      report.hasLoggedWriteStates
-      || lanes.contains { $0.shards.values.contains { !$0.writeState.isEmpty } }
     counters = lanes.map(\.counters)
     self.lanes = lanes.map(\.confined)
     for lane in self.lanes { lane.executor.execute { lane.value.start() } }
-  }
-
-  package func startKeyBlocks() {
-    for checkpointer in checkpointers {
-      checkpointer.allowsKeyBlocks.store(true, ordering: .releasing)
-    }
   }
 
   package func deferKeyLoading() {
@@ -113,24 +87,24 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     lanes[Int(shard.rawValue % UInt64(lanes.count))]
   }
 
-  public func executor(of shard: ShardID) -> any Executor { lane(of: shard).executor }
+  package func executor(of shard: ShardID) -> any Executor { lane(of: shard).executor }
 
-  public func open(
+  package func open(
     _ shard: ShardID, epoch: Epoch, client: any LogClient,
     reply: @escaping @Sendable (Result<ShardRecovery, LogError>) -> Void
   ) {
     lane(of: shard).value.open(shard, epoch: epoch, client: client, reply: reply)
   }
 
-  public func append(_ frame: Frame) { lane(of: frame.shard).value.append(frame) }
+  package func append(_ frame: Frame) { lane(of: frame.shard).value.append(frame) }
 
-  public func room(for shard: ShardID) -> Int { lane(of: shard).value.committer.queueCapacity }
+  package func room(for shard: ShardID) -> Int { lane(of: shard).value.committer.queueCapacity }
 
-  public func trim(_ shard: ShardID, before: Offset, epoch: Epoch) {
+  package func trim(_ shard: ShardID, before: Offset, epoch: Epoch) {
     lane(of: shard).value.trim(shard, before: before, epoch: epoch)
   }
 
-  public func expired(_ shard: ShardID, policy: Retention, now: Timestamp) -> Offset? {
+  package func expired(_ shard: ShardID, policy: Retention, now: Timestamp) -> Offset? {
     lane(of: shard).value.shards[shard]?.expired(policy, now: now)
   }
 
@@ -139,7 +113,7 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     lane(of: shard).value.shards[shard]?.evictionMilliseconds = period?.milliseconds
   }
 
-  public func read(
+  package func read(
     _ shard: ShardID, from: Offset, bytesMax: Int, on executor: any Executor,
     reply: @escaping @Sendable (ReadOutcome) -> Void
   ) {
@@ -147,14 +121,14 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
       shard, from: from, bytesMax: bytesMax, on: executor, reply: reply)
   }
 
-  public func seek(
+  package func seek(
     _ key: KeyDigest, in shard: ShardID, from: Offset, on executor: any Executor,
     reply: @escaping @Sendable (KeyRun) -> Void
   ) {
     lane(of: shard).value.reader.seek(key, in: shard, from: from, on: executor, reply: reply)
   }
 
-  public func find(
+  package func find(
     _ time: Timestamp, in shard: ShardID, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
   ) {
@@ -173,9 +147,9 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     lane(of: shard).value.scrubber.removeTrimmed(shard, before: end, reply: reply)
   }
 
-  public func remove(_ shard: ShardID) { lane(of: shard).value.remove(shard) }
+  package func remove(_ shard: ShardID) { lane(of: shard).value.remove(shard) }
 
-  public func close(reply: @escaping @Sendable () -> Void) {
+  package func close(reply: @escaping @Sendable () -> Void) {
     close(lane: 0, reply)
   }
 
@@ -189,7 +163,7 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     lane.executor.execute { lane.value.close { self.close(lane: index + 1, reply) } }
   }
 
-  public var unready: String? {
+  package var unready: String? {
     for lane in counters {
       if lane.isFull.load(ordering: .relaxed) != 0 { return "the disk is full" }
       if lane.isStuck.load(ordering: .relaxed) != 0 {
@@ -200,7 +174,7 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     return nil
   }
 
-  public var warnings: [String] {
+  package var warnings: [String] {
     counters.compactMap { lane in
       guard lane.checkpointFailuresPersist.load(ordering: .relaxed) != 0 else { return nil }
       return
@@ -209,7 +183,7 @@ public final class EmbeddedStore: LogStore, RecoveredTimestamps, RecoveredWriteS
     } + corruption.warnings
   }
 
-  public var metrics: [MetricSample] {
+  package var metrics: [MetricSample] {
     var commits = LatencyHistogram()
     for lane in counters { commits.add(lane.commitLatency.withLock { $0 }) }
     return counters.enumerated().flatMap { $1.samples(lane: $0) } + [

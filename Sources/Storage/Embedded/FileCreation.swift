@@ -3,7 +3,7 @@ import CPlatform
 
 extension PosixDisk {
   /// Nanoseconds since 1970, or 0 if the file system does not record creation times.
-  public static func creationTime(ofFile path: String) -> Int64 {
+  package static func creationTime(ofFile path: String) -> Int64 {
     millrace_creation_nanoseconds(path)
   }
 }

@@ -3,8 +3,8 @@ import NIOCore
 import StorageCore
 import Wire
 
-/// A file is added to the list before it is written to, and removed from the list before it is deleted. A store of
-/// version 0.1 has no list until a later version opens it.
+/// A file is added to the list before it is written to, and removed from the list before it is deleted. The list can be
+/// missing, and recovery then writes it again.
 package enum LogFileList {
   private static let title = "millrace log files 1"
 

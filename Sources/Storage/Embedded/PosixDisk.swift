@@ -6,8 +6,8 @@ import StorageCore
 import Synchronization
 import Wire
 
-public final class PosixDisk: Disk {
-  public enum Access: Sendable {
+package final class PosixDisk: Disk {
+  package enum Access: Sendable {
     /// Creates the directory if needed, and holds its lock for the lifetime of this object.
     case exclusive
     /// For inspection. If a server is running, files may change at any time. Otherwise, no server can start during the
@@ -16,9 +16,9 @@ public final class PosixDisk: Disk {
   }
 
   /// The process that holds the directory's lock.
-  public struct Holder: Sendable, Equatable {
+  package struct Holder: Sendable, Equatable {
     /// Nil if the process ID is unknown.
-    public var process: Int32?
+    package var process: Int32?
   }
 
   private static let lockName = "lock"
@@ -30,10 +30,10 @@ public final class PosixDisk: Disk {
   private let lock: CInt
   private let access: Access
   /// In read-only mode, the server that is using the directory, if any.
-  public let server: Holder?
+  package let server: Holder?
 
   /// - Throws: `.locked` if another process holds the lock, or `.disk` if the directory cannot be created or opened.
-  public init(_ directory: String, access: Access) throws(StoreOpenError) {
+  package init(_ directory: String, access: Access) throws(StoreOpenError) {
     self.access = access
     var root: CInt = -1
     do {
@@ -67,7 +67,7 @@ public final class PosixDisk: Disk {
   }
 
   /// Releases the lock early. Nothing may be written afterwards.
-  public func unlock() {
+  package func unlock() {
     if lock >= 0 { _ = flock(lock, LOCK_UN) }
   }
 
@@ -100,7 +100,7 @@ public final class PosixDisk: Disk {
     return descriptor
   }
 
-  public func open(_ path: String, create: Bool) throws(DiskError) -> any DiskFile {
+  package func open(_ path: String, create: Bool) throws(DiskError) -> any DiskFile {
     let flags = access == .exclusive ? O_RDWR | (create ? O_CREAT : 0) : O_RDONLY
     let root = root
     PosixFile.opensInProgress.add(1, ordering: .sequentiallyConsistent)
@@ -109,7 +109,7 @@ public final class PosixDisk: Disk {
     return PosixFile(descriptor: descriptor, path: path)
   }
 
-  public func exists(_ path: String) throws(DiskError) -> Bool {
+  package func exists(_ path: String) throws(DiskError) -> Bool {
     do {
       let root = root
       _ = try call("access", path) { faccessat(root, path, F_OK, 0) }
@@ -120,7 +120,7 @@ public final class PosixDisk: Disk {
     }
   }
 
-  public func list(_ directory: String) throws(DiskError) -> [String] {
+  package func list(_ directory: String) throws(DiskError) -> [String] {
     let descriptor: CInt
     do {
       descriptor = try Self.openDirectory(directory, below: root)
@@ -147,7 +147,7 @@ public final class PosixDisk: Disk {
     }
   }
 
-  public func createDirectory(_ path: String) throws(DiskError) {
+  package func createDirectory(_ path: String) throws(DiskError) {
     try requireWritable("mkdir", path)
     try Self.makeDirectories(path, below: root, syncing: false)
   }
@@ -171,7 +171,7 @@ public final class PosixDisk: Disk {
     if syncing { try syncDirectory(parent, below: root) }
   }
 
-  public func remove(_ path: String) throws(DiskError) {
+  package func remove(_ path: String) throws(DiskError) {
     try requireWritable("unlink", path)
     if unlinkat(root, path, 0) == 0 || errno == ENOENT { return }
     guard errno == EISDIR || errno == EPERM else { throw DiskError("unlink", path, errno) }
@@ -181,7 +181,7 @@ public final class PosixDisk: Disk {
     }
   }
 
-  public func rename(_ from: String, to: String) throws(DiskError) {
+  package func rename(_ from: String, to: String) throws(DiskError) {
     try requireWritable("rename", from)
     let root = root
     _ = try call("rename", from) { renameat(root, from, root, to) }
@@ -191,7 +191,7 @@ public final class PosixDisk: Disk {
     guard access == .exclusive else { throw DiskError(operation, path, EROFS) }
   }
 
-  public func syncDirectory(_ path: String) throws(DiskError) {
+  package func syncDirectory(_ path: String) throws(DiskError) {
     try Self.syncDirectory(path, below: root)
   }
 
@@ -202,11 +202,11 @@ public final class PosixDisk: Disk {
     guard fsync(descriptor) == 0 else { throw DiskError("fsync", path, errno) }
   }
 
-  public func witness() throws(DiskError) -> any SyncBarrier {
+  package func witness() throws(DiskError) -> any SyncBarrier {
     PosixSyncBarrier(descriptor: try Self.openDirectory("", below: root))
   }
 
-  public func freeBytes() throws(DiskError) -> Int {
+  package func freeBytes() throws(DiskError) -> Int {
     var status = statvfs()
     let root = root
     _ = try call("fstatvfs", ".") { fstatvfs(root, &status) }

@@ -3,19 +3,19 @@ import NIOCore
 import StorageCore
 import Wire
 
-public final class SQLiteCheckpoint: CheckpointStore {
+package final class SQLiteCheckpoint: CheckpointStore {
   /// The number of batches per producer and shard that can be deduplicated.
   private static let producerStampsKept = 5
-  private let database: SQLiteDatabase
+  package let database: SQLiteDatabase
   private var keyTables: SQLiteKeyTables { SQLiteKeyTables(database: database) }
 
   /// Opens or creates the database. The first commit creates the tables, so a file without them reveals that the
   /// original was lost. With `readOnly`, the file must exist and `commit` fails.
-  public init(path: String, readOnly: Bool = false) throws(MetaError) {
+  package init(path: String, readOnly: Bool = false) throws(MetaError) {
     database = try SQLiteDatabase(path: path, readOnly: readOnly)
   }
 
-  private static let schema = """
+  package static let schema = """
     CREATE TABLE IF NOT EXISTS lane (id INTEGER PRIMARY KEY CHECK (id = 1), log_sequence INTEGER);
     CREATE TABLE IF NOT EXISTS shards (
       shard INTEGER PRIMARY KEY, earliest INTEGER, tail INTEGER, last_timestamp INTEGER,
@@ -33,11 +33,11 @@ public final class SQLiteCheckpoint: CheckpointStore {
     \(SQLiteKeyTables.schema)
     """
 
-  public func close() { database.close() }
+  package func close() { database.close() }
 
-  public func load() throws(MetaError) -> CheckpointState {
+  package func load() throws(MetaError) -> CheckpointState {
     var state = CheckpointState()
-    // This index is created last. Version 0.1.0 did not create the schema atomically and could crash partway.
+    // This index is created last.
     let lastIndex = try database.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'keys_by_time'")
     guard try lastIndex.step() else {
       state.isNew = true
@@ -79,9 +79,6 @@ public final class SQLiteCheckpoint: CheckpointStore {
   }
 
   private func writeStates() throws(MetaError) -> [ShardID: WriteState] {
-    // Earlier releases did not create this table.
-    let table = try database.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'write_states'")
-    guard try table.step() else { return [:] }
     var states: [ShardID: WriteState] = [:]
     let rows = try database.prepare("SELECT shard, state FROM write_states")
     while try rows.step() {
@@ -96,7 +93,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
   /// Skips from shard to shard through the primary keys, so the cost does not depend on a shard's number of rows.
   private func stampedShards() throws(MetaError) -> [ShardID] {
     var found: Set<ShardID> = []
-    for table in ["producers", "keys"] + (try hasKeyBlocks() ? ["key_blocks"] : []) {
+    for table in ["producers", "keys", "key_blocks"] {
       let next = try database.prepare(
         "SELECT shard FROM \(table) WHERE shard > ? ORDER BY shard LIMIT 1")
       var shard = Int64.min
@@ -111,7 +108,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
     return found.sorted()
   }
 
-  public func stamps(of shard: ShardID) throws(MetaError) -> [StampedRange] {
+  package func stamps(of shard: ShardID) throws(MetaError) -> [StampedRange] {
     try keys(of: shard, before: Offset(.max)).merged(with: try producerStamps(of: shard))
   }
 
@@ -145,21 +142,14 @@ public final class SQLiteCheckpoint: CheckpointStore {
     return stamps
   }
 
-  func hasKeyBlocks() throws(MetaError) -> Bool { try keyTables.hasBlocks() }
-
-  /// Replaces all blocks of keys with rows, which earlier releases can read.
-  func expandKeyBlocks() throws(MetaError) {
-    try database.transaction { () throws(MetaError) in try keyTables.expandBlocks() }
-  }
-
-  public func commit(_ change: CheckpointChange) throws(MetaError) {
+  package func commit(_ change: CheckpointChange) throws(MetaError) {
     try database.transaction { () throws(MetaError) in
       try database.run(Self.schema)
       try remove(change)
       try write(change.shards)
       try write(change.segments)
       try write(change.stamps)
-      try keyTables.write(Self.keys(in: change), asBlocks: change.allowsKeyBlocks)
+      try keyTables.write(Self.keys(in: change))
       try deleteExpired(change)
       let lane = try database.prepare("INSERT OR REPLACE INTO lane VALUES (1, ?)")
       try lane.bind(.unsigned(change.logSequence))

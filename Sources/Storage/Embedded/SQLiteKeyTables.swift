@@ -20,13 +20,6 @@ struct SQLiteKeyTables {
     CREATE INDEX IF NOT EXISTS keys_by_time ON keys (timestamp);
     """
 
-  func hasBlocks() throws(MetaError) -> Bool {
-    // Earlier releases did not create this table.
-    let table = try database.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'key_blocks'")
-    guard try table.step() else { return false }
-    return try database.prepare("SELECT 1 FROM key_blocks").step()
-  }
-
   /// The progress of reading a shard's keys.
   struct Scan: Sendable {
     fileprivate let shard: ShardID
@@ -59,16 +52,13 @@ struct SQLiteKeyTables {
 
   /// Reads about `keysMax` further keys. After an error, the scan can be continued.
   func advance(_ scan: inout Scan, keysMax: Int) throws(MetaError) {
-    let blocks = """
-      UNION ALL
-      SELECT start, NULL, timestamp, base_time, checksum, entries FROM key_blocks
-      WHERE shard = ?1 AND start >= ?2
-      """
     let rows = try database.prepare(
       """
       SELECT start, end, timestamp, digest_high, digest_low, key FROM keys
       WHERE shard = ?1 AND start >= ?2
-      \(try hasBlocks() ? blocks : "") ORDER BY 1
+      UNION ALL
+      SELECT start, NULL, timestamp, base_time, checksum, entries FROM key_blocks
+      WHERE shard = ?1 AND start >= ?2 ORDER BY 1
       """)
     try rows.bind(.unsigned(scan.shard.rawValue), .unsigned(scan.lastRow.rawValue))
     let countBefore = scan.keys.count
@@ -111,13 +101,13 @@ struct SQLiteKeyTables {
     }
   }
 
-  func write(_ shards: [(shard: ShardID, keys: ShardKeys)], asBlocks: Bool) throws(MetaError) {
+  func write(_ shards: [(shard: ShardID, keys: ShardKeys)]) throws(MetaError) {
     let putRow = try database.prepare("INSERT OR REPLACE INTO keys VALUES (?, ?, ?, ?, ?, ?, ?)")
     let putBlock = try database.prepare(
       "INSERT OR REPLACE INTO key_blocks VALUES (?, ?, ?, ?, ?, ?)")
     for (shard, keys) in shards {
       for log in [keys.requests, keys.deliveries] {
-        if asBlocks, log.count >= Self.blockKeysMin {
+        if log.count >= Self.blockKeysMin {
           for block in log.blocks {
             try putBlock.bind(all: Self.columns(shard, block))
             try putBlock.run()
@@ -153,16 +143,6 @@ struct SQLiteKeyTables {
       .unsigned(use.digest.high), .unsigned(use.digest.low),
       .text(String(decoding: key, as: UTF8.self)),
     ]
-  }
-
-  /// Replaces all blocks with rows, which earlier releases can read.
-  func expandBlocks() throws(MetaError) {
-    let shards = try database.prepare("SELECT DISTINCT shard FROM key_blocks")
-    while try shards.step() {
-      let shard = ShardID(shards.unsigned(0))
-      try write([(shard, try keys(of: shard, before: Offset(.max)))], asBlocks: false)
-    }
-    try database.run("DELETE FROM key_blocks")
   }
 
   func delete(before time: Timestamp) throws(MetaError) {

@@ -2,7 +2,7 @@
 import StorageCore
 import Wire
 
-public final class SQLiteMeta: MetaStore {
+package final class SQLiteMeta: MetaStore {
   private typealias Finish = @Sendable (Result<Revision, MetaError>) -> Void
 
   private enum Change: Sendable {
@@ -35,12 +35,12 @@ public final class SQLiteMeta: MetaStore {
   private let reserve: DiskReserve?
 
   /// Opens or creates the database. All changes run on `executor`, which must be allowed to block.
-  public convenience init(path: String, on executor: any Executor) throws(MetaError) {
+  package convenience init(path: String, on executor: any Executor) throws(MetaError) {
     try self.init(path: path, on: executor, reserve: nil)
   }
 
   /// - Parameter reserve: lets the store open, and change or delete existing entries, while the disk is full.
-  public init(path: String, on executor: any Executor, reserve: DiskReserve?) throws(MetaError) {
+  package init(path: String, on executor: any Executor, reserve: DiskReserve?) throws(MetaError) {
     self.reserve = reserve
     self.path = path
     self.executor = executor
@@ -77,7 +77,7 @@ public final class SQLiteMeta: MetaStore {
   }
 
   /// Uses its own connection, so any thread may call it.
-  public func list(_ bucket: String) throws(MetaError) -> [MetaRecord] {
+  package func list(_ bucket: String) throws(MetaError) -> [MetaRecord] {
     try Self.list(bucket, at: path)
   }
 
@@ -96,7 +96,7 @@ public final class SQLiteMeta: MetaStore {
     return records
   }
 
-  public func get(
+  package func get(
     _ bucket: String, _ key: String, on executor: any Executor,
     reply: @escaping @Sendable (Result<MetaRecord?, MetaError>) -> Void
   ) {
@@ -119,7 +119,7 @@ public final class SQLiteMeta: MetaStore {
     }
   }
 
-  public func put(
+  package func put(
     _ bucket: String, _ key: String, _ value: [UInt8], if condition: MetaCondition,
     on executor: any Executor, reply: @escaping @Sendable (Result<Revision, MetaError>) -> Void
   ) {
@@ -129,7 +129,7 @@ public final class SQLiteMeta: MetaStore {
       })
   }
 
-  public func delete(
+  package func delete(
     _ bucket: String, _ key: String, if condition: MetaCondition, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, MetaError>) -> Void
   ) {
@@ -139,7 +139,7 @@ public final class SQLiteMeta: MetaStore {
       })
   }
 
-  public func close(reply: @escaping @Sendable () -> Void) {
+  package func close(reply: @escaping @Sendable () -> Void) {
     executor.execute { [self] in
       queue.value.isPaused = false
       commitQueued()

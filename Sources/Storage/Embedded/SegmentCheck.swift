@@ -19,8 +19,6 @@ package struct SegmentCheck {
   let segment: SegmentCheckpoint
   let file: any DiskFile
   package private(set) var damages: [Damage] = []
-  /// See `RecoveryReport.mended`.
-  package private(set) var mended: [RecordLoss] = []
   package private(set) var frames = 0
   package private(set) var records = 0
   private var position = 0
@@ -110,7 +108,6 @@ package struct SegmentCheck {
         continue
       }
       count(header)
-      if header.repeatsLength(in: remaining) { mended.note(header) }
     }
     return Self.chunkBytes
   }

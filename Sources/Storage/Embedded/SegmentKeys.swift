@@ -59,7 +59,7 @@ extension SegmentReader {
     return bytes
   }
 
-  /// Rebuilds the filters of a segment that predates them or lost them in a crash.
+  /// Rebuilds the filters of a segment that lacks them, for example after a crash.
   private func rebuildFilterFile(of segment: SegmentCheckpoint) throws(SegmentReadError)
     -> ByteBuffer
   {

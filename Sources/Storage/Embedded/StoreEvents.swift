@@ -3,7 +3,7 @@ import StorageCore
 import Wire
 
 /// An event that the store reports to the operator.
-public enum StoreEvent: Sendable, Equatable {
+package enum StoreEvent: Sendable, Equatable {
   case checkpoints(CheckpointNews)
   /// A write or sync failed, and the affected appends were notified. Reported at most once a minute.
   case commitFailed(lane: Int, LogError)
@@ -13,14 +13,14 @@ public enum StoreEvent: Sendable, Equatable {
 }
 
 /// Reports that a lane's checkpoints are failing or have recovered.
-public struct CheckpointNews: Sendable, Equatable {
+package struct CheckpointNews: Sendable, Equatable {
   /// The number in `lanes/N`.
-  public var lane: Int
+  package var lane: Int
   /// Why the last checkpoint failed, or nil if checkpoints succeed again.
-  public var failure: LogError?
+  package var failure: LogError?
   /// The number of consecutive failures. `lasting` is the time since the first one.
-  public var failures: Int
-  public var lasting: Duration
+  package var failures: Int
+  package var lasting: Duration
 }
 
 struct CheckpointFailureTracker {

@@ -4,70 +4,68 @@ import StorageCore
 import Wire
 
 /// The defaults suit a server. Tests and the simulator use tiny sizes.
-public struct StoreOptions: Sendable {
+package struct StoreOptions: Sendable {
   /// The size of a write-ahead log file, which is filled with zeros once and then reused. It limits `frameBytesMax`.
-  public var walFileBytes = 32 << 20
+  package var walFileBytes = 32 << 20
   /// The maximum number of log files per lane. Commits stall while all of them wait for a checkpoint.
-  public var walFilesPerLane = 8
+  package var walFilesPerLane = 8
   /// Commit groups are aligned and padded to this size, so that a sector with committed data is never rewritten and the
   /// kernel never has to read a page in order to write it.
-  public var walBlockBytes = 4096
+  package var walBlockBytes = 4096
   /// The maximum payload of a commit group, unless a single frame is larger.
-  public var groupBytesMax = 4 << 20
+  package var groupBytesMax = 4 << 20
   /// The limit per lane on frames that are not yet durable, which `room(for:)` is based on.
-  public var stagedBytesMax = 16 << 20
+  package var stagedBytesMax = 16 << 20
   /// The size of each lane's cache of recent commit groups.
-  public var cacheBytes = 16 << 20
+  package var cacheBytes = 16 << 20
   /// The maximum size of a segment. A segment also ends at a quarter of its shard's retention size, an eighth of its
   /// retention age, or a quarter of the time for which a tiered shard keeps records locally.
-  public var segmentBytes = 64 << 20
+  package var segmentBytes = 64 << 20
   /// The approximate amount of a segment that one index entry or key filter covers.
-  public var indexEveryBytes = 64 << 10
+  package var indexEveryBytes = 64 << 10
   /// The maximum number of segment files that all lanes together keep open for reading.
-  public var openFilesMax = 256
+  package var openFilesMax = 256
   /// The maximum number of segment files that one checkpoint keeps open.
-  public var checkpointFilesMax = 96
+  package var checkpointFilesMax = 96
   /// The number of blocking executors for reads.
-  public var readers = 2
+  package var readers = 2
   /// The time from a lane's first change to the checkpoint that includes it.
-  public var checkpointDelay = Duration.seconds(10)
+  package var checkpointDelay = Duration.seconds(10)
   /// The delay before a failed checkpoint is retried, and between polls for free disk space.
-  public var retryDelay = Duration.seconds(1)
+  package var retryDelay = Duration.seconds(1)
   /// A checkpoint that changes more shards than this syncs the whole file system once instead of each file.
-  public var syncsEachMax = 64
+  package var syncsEachMax = 64
   /// Appends are rejected while less than this is free per lane, because checkpoints still need space to copy the logs
   /// into segments.
-  public var reserveBytes = 256 << 20
+  package var reserveBytes = 256 << 20
   /// Provides the space to open the store, trim shards and record checkpoints on a completely full disk.
-  public var emergencyReserve: DiskReserve?
+  package var emergencyReserve: DiskReserve?
   /// How long after a shard's removal, or the store's opening, a lane starts to overwrite the old records in its log
   /// files. nil leaves them until the files are reused.
-  public var erasureDelay: Duration?
+  package var erasureDelay: Duration?
   /// Blocks the calling thread. Background work is paced only if this is set.
   package var sleep: (@Sendable (Duration) -> Void)?
   /// The minimum time for which idempotency keys are kept.
-  public var keysKept = Duration.seconds(660)
-  /// If false, checkpoints store one row per idempotency key, and opening the store converts existing blocks.
-  package var permitsKeyBlocks = true
+  package var keysKept = Duration.seconds(660)
   /// The minimum time for which an idle producer's last sequence numbers are kept.
-  public var producersKept = Duration.seconds(7 * 86_400)
+  package var producersKept = Duration.seconds(7 * 86_400)
   /// The lowest shard ID that the catalog has not allocated. Records at or above it prove that the catalog is outdated
   /// or belongs to another store. Nil disables the check.
-  public var shardsBelow: ShardID?
+  package var shardsBelow: ShardID?
   /// Truncates a write-ahead log at the first corruption instead of failing to start.
-  public var truncatesDamaged = false
+  package var truncatesDamaged = false
   /// A random number, used only for a new directory. Group header checksums include it, so that record data cannot be
   /// mistaken for a header.
-  public var salt: UInt64
+  package var salt: UInt64
 
-  public init(salt: UInt64) { self.salt = salt }
+  package init(salt: UInt64) { self.salt = salt }
 
   /// The size of the largest frame that `append` accepts.
-  public var frameBytesMax: Int { walFileBytes - walBlockBytes }
+  package var frameBytesMax: Int { walFileBytes - walBlockBytes }
 }
 
 /// Why the store did not open. Unless the cause is a disk error, nothing was changed.
-public enum StoreOpenError: Error, Sendable, Equatable {
+package enum StoreOpenError: Error, Sendable, Equatable {
   /// Another process has locked the directory. Carries its process ID, if that is known.
   case locked(by: Int32?)
   case disk(DiskError)
@@ -81,31 +79,31 @@ public enum StoreOpenError: Error, Sendable, Equatable {
 }
 
 /// The first corruption in a lane's write-ahead log, and the records that truncating the log there would drop.
-public struct LogDamage: Sendable, Equatable {
-  public var file: String
-  public var position: Int
-  public var reason: String
+package struct LogDamage: Sendable, Equatable {
+  package var file: String
+  package var position: Int
+  package var reason: String
   /// Sorted by shard.
-  public var losses: [RecordLoss]
+  package var losses: [RecordLoss]
   /// Bytes after the corruption that belong to no recognizable frame. Their records are missing from `losses`.
-  public var unknownBytes: Int
+  package var unknownBytes: Int
   /// Other corrupt groups after this one.
-  public var further: [Place]
+  package var further: [Place]
 
-  public struct Place: Sendable, Equatable {
-    public var file: String
-    public var position: Int
-    public var reason: String
+  package struct Place: Sendable, Equatable {
+    package var file: String
+    package var position: Int
+    package var reason: String
   }
 }
 
 /// A range of one shard's records that was lost to corruption, or that recovery repaired.
-public struct RecordLoss: Sendable, Equatable {
-  public var shard: ShardID
+package struct RecordLoss: Sendable, Equatable {
+  package var shard: ShardID
   /// For a loss, from the shard's tail after truncation to the last recognizable record.
-  public var offsets: Range<Offset>
+  package var offsets: Range<Offset>
   /// The size of the recognizable frames.
-  public var bytes: Int
+  package var bytes: Int
 
   package init(shard: ShardID, offsets: Range<Offset>, bytes: Int) {
     self.shard = shard
@@ -114,34 +112,15 @@ public struct RecordLoss: Sendable, Equatable {
   }
 }
 
-extension [RecordLoss] {
-  /// Adds a frame's records, and merges them into the last entry if they follow it.
-  package mutating func note(_ frame: FrameHeader) {
-    if let last = self.last, last.shard == frame.shard, last.offsets.upperBound == frame.baseOffset
-    {
-      self[count - 1].offsets = last.offsets.lowerBound..<frame.endOffset
-      self[count - 1].bytes += frame.frameBytes
-    } else {
-      append(
-        RecordLoss(
-          shard: frame.shard, offsets: frame.baseOffset..<frame.endOffset, bytes: frame.frameBytes))
-    }
-  }
-}
-
 /// The actions that recovery took when the store was opened.
-public struct RecoveryReport: Sendable, Equatable {
-  public var replayedFrames = 0
-  public var replayedBytes = 0
-  /// Records that version 0.1.0 stored with wrong lengths. Reads now return them as they were sent.
-  public var mended: [RecordLoss] = []
+package struct RecoveryReport: Sendable, Equatable {
+  package var replayedFrames = 0
+  package var replayedBytes = 0
   /// The truncations that `truncatesDamaged` caused.
-  public var dropped: [LogDamage] = []
+  package var dropped: [LogDamage] = []
   /// Shards that were on disk but not among `liveShards`.
-  public var removedShards: [ShardID] = []
+  package var removedShards: [ShardID] = []
   /// The previous number of lanes, if it changed.
-  public var lanesBefore: Int?
-  /// Whether the log has a frame that changes a `WriteState` or has placeholders, even of a deleted shard.
-  var hasLoggedWriteStates = false
-  public init() {}
+  package var lanesBefore: Int?
+  package init() {}
 }

@@ -251,7 +251,7 @@ package struct StoreRecovery {
     for row in state.shards {
       let own = segments.drop { $0.shard < row.shard }.prefix { $0.shard == row.shard }
       segments = segments[own.endIndex...]
-      // A backup of version 0.3.0 or earlier can lack the first segments of a shard.
+      // A restored backup can lack the first segments of a shard.
       var lost: [SegmentCheckpoint] = []
       if case let start = own.first?.baseOffset ?? row.tail, row.earliest < start {
         let time = own.first?.firstTimestamp ?? row.lastTimestamp
@@ -267,9 +267,6 @@ package struct StoreRecovery {
   /// The frame is known to continue its shard, because `recover` validates each group first.
   private mutating func replay(_ frame: ReplayedFrame, into lane: inout RecoveredLane) {
     let header = frame.header
-    if !frame.writeState.isEmpty || header.flags.contains(.placeholders) {
-      report.hasLoggedWriteStates = true
-    }
     guard isLive(header.shard) else { return }
     let shard = lane.shards[header.shard] ?? ShardLog(new: header.shard)
     if lane.shards[header.shard] == nil { lane.add(shard) }
@@ -283,7 +280,6 @@ package struct StoreRecovery {
       shard.writeState.apply(frame.writeState)
       report.replayedFrames += 1
       report.replayedBytes += header.frameBytes
-      if frame.repeatsLength { report.mended.note(header) }
     case .trim: shard.commitTrim(before: header.baseOffset)
     case .epoch: break
     }
@@ -501,7 +497,6 @@ package struct StoreRecovery {
               change.stamps += try store.producerStamps(of: shard.id).map { (shard.id, $0) }
               change.movedKeys.append(
                 (shard.id, try store.keys(of: shard.id, before: Offset(.max))))
-              if try store.hasKeyBlocks() { change.allowsKeyBlocks = true }
             } else {
               change.stamps += try former.checkpointer.store.stamps(of: shard.id).map {
                 (shard.id, $0)

@@ -10,8 +10,6 @@ import Wire
 struct ReplayedFrame {
   var header: FrameHeader
   var address: WALAddress
-  /// See `FrameHeader.repeatsLength(in:)`.
-  var repeatsLength: Bool
   var writeState: WriteState
 }
 
@@ -107,9 +105,7 @@ struct WALRecovery {
     if outcome.damage == nil, let slot = outcome.missingSlot {
       outcome.damage = CorruptLocation(
         file: LaneFiles.log(lane, slot: slot), position: 0,
-        reason:
-          "the file is missing and may have contained the most recent records. If version 0.1 was "
-          + "the last to use this directory, delete the file log-files in the same directory")
+        reason: "the file is missing and may have contained the most recent records")
     }
     outcome.nextSequence = max(scan.expected ?? 0, checkpointed + 1)
     outcome.last = scan.last
@@ -308,7 +304,7 @@ struct WALRecovery {
           return ReplayedFrame(
             header: header,
             address: WALAddress(generation: file.generation, position: start + done),
-            repeatsLength: header.repeatsLength(in: remaining),
+
             writeState: WriteState(header, in: remaining))
         }
         group.frames.append(frame)

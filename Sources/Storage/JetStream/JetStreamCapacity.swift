@@ -9,7 +9,7 @@ import Wire
 /// Thread-safe.
 ///
 /// Invariants: at most one measurement is in progress. While writes wait, one is in progress or scheduled.
-public final class JetStreamCapacity: Sendable {
+package final class JetStreamCapacity: Sendable {
   private struct Write {
     var bytes: Int
     var reply: @Sendable (_ isAdmitted: Bool) -> Void
@@ -158,7 +158,7 @@ public final class JetStreamCapacity: Sendable {
   }
 
   /// Calls `changed`, on any thread, with a description when storage becomes low, and with nil when it recovers.
-  public func whenStorageChanges(_ changed: @escaping @Sendable (String?) -> Void) {
+  package func whenStorageChanges(_ changed: @escaping @Sendable (String?) -> Void) {
     state.withLock { $0.changed = changed }
   }
 

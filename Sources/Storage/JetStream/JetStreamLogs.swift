@@ -4,20 +4,20 @@ import StorageCore
 import Synchronization
 import Wire
 
-public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
+package final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
   /// The servers need 4 to 7 seconds to replace a failed leader. Callers retry after this timeout.
   static let maxWait = Duration.seconds(5)
   /// The log that health probes are appended to. It keeps only the latest probe.
-  public static let healthLog = ReplicatedLogName("health")
+  package static let healthLog = ReplicatedLogName("health")
 
   /// Notices about these servers, for the server's log.
-  public let remarks: [String]
+  package let remarks: [String]
   /// The servers' maximum message size, including headers.
-  public var messageBytesMax: Int { writing.connection.messageBytesMax }
+  package var messageBytesMax: Int { writing.connection.messageBytesMax }
 
   /// The largest frame that fits into one message. Calls between nodes carry at most 64 MiB, which also limits it.
-  public var frameBytesMax: Int { min(messageBytesMax, 63 << 20) - JetStreamHeader.bytesMax }
-  public let capacity: JetStreamCapacity?
+  package var frameBytesMax: Int { min(messageBytesMax, 63 << 20) - JetStreamHeader.bytesMax }
+  package let capacity: JetStreamCapacity?
 
   let replicas: Int
   private let names: JetStreamNames
@@ -48,7 +48,7 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
     }
   }
 
-  public func create(
+  package func create(
     _ log: ReplicatedLogName, _ settings: ReplicatedLogSettings, on executor: any Executor,
     reply: @escaping Reply<Void>
   ) {
@@ -68,7 +68,7 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
     }
   }
 
-  public func append(
+  package func append(
     _ payload: [ByteBuffer], to subject: String, of log: ReplicatedLogName,
     if expectation: AppendExpectation, messageID: String, isRemoval: Bool,
     on executor: any Executor, reply: @escaping Reply<UInt64>
@@ -101,7 +101,7 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
     send(message, reply)
   }
 
-  public func read(
+  package func read(
     _ log: ReplicatedLogName, subject: String?, from sequence: UInt64, bytesMax: Int,
     on executor: any Executor, reply: @escaping Reply<[LoggedMessage]>
   ) {
@@ -126,7 +126,7 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
       })
   }
 
-  public func last(
+  package func last(
     _ log: ReplicatedLogName, subject: String, on executor: any Executor,
     reply: @escaping Reply<LoggedMessage?>
   ) {
@@ -146,7 +146,7 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
     }
   }
 
-  public func purge(
+  package func purge(
     _ log: ReplicatedLogName, subject: String?, below sequence: UInt64, on executor: any Executor,
     reply: @escaping Reply<Void>
   ) {
@@ -160,7 +160,7 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
     }
   }
 
-  public func remove(
+  package func remove(
     _ log: ReplicatedLogName, on executor: any Executor, reply: @escaping Reply<Void>
   ) {
     let reply = batched(to: executor, reply)
@@ -172,7 +172,7 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
     }
   }
 
-  public func names(
+  package func names(
     prefix: String, on executor: any Executor, reply: @escaping Reply<[ReplicatedLogName]>
   ) {
     collectNames(prefix: prefix, found: [], offset: 0, batched(to: executor, reply))
@@ -211,7 +211,7 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
     }
   }
 
-  public func watch(
+  package func watch(
     _ log: ReplicatedLogName, on executor: any Executor,
     receive: @escaping @Sendable (LoggedMessage) -> Void
   ) {
@@ -222,27 +222,27 @@ public final class JetStreamLogs: ReplicatedLogs, MeasurableLogs {
   }
 
   /// Based on a probe append, which is more reliable than the health that the servers report.
-  public var unready: String? { health.unready }
+  package var unready: String? { health.unready }
 
-  public var absentServers: [String] { health.absentServers }
+  package var absentServers: [String] { health.absentServers }
 
-  public var servers: LogServers? { health.servers }
-  public var neighbourRemark: String? { health.otherClustersNotice }
+  package var servers: LogServers? { health.servers }
+  package var neighbourRemark: String? { health.otherClustersNotice }
 
   /// Called for a new cluster. Replies on `executor` with a notice that names the other clusters on these servers, or
   /// nil if there are none. `neighbourRemark` keeps the notice.
-  public func lookForNeighbours(
+  package func lookForNeighbours(
     on executor: any Executor, reply: @escaping @Sendable (String?) -> Void
   ) {
     health.findOtherClusters { remark in executor.execute { reply(remark) } }
   }
 
   /// Calls `changed` on a background thread whenever the list of unreachable servers changes.
-  public func whenServersChange(_ changed: @escaping @Sendable ([String]) -> Void) {
+  package func whenServersChange(_ changed: @escaping @Sendable ([String]) -> Void) {
     health.whenServersChange(changed)
   }
 
-  public func close() {
+  package func close() {
     writing.close()
     reading.close()
     clock.stop()

@@ -6,7 +6,7 @@ import NIOCore
 import StorageCore
 import Wire
 
-public final class JetStreamMeta: MetaStore, PurgingMetaStore {
+package final class JetStreamMeta: MetaStore, PurgingMetaStore {
   package static let log = ReplicatedLogName("meta")
   /// The subject of markers, which no entry can have.
   package static let markerSubject = "meta.mark"
@@ -26,7 +26,7 @@ public final class JetStreamMeta: MetaStore, PurgingMetaStore {
 
   /// Creates the log if needed and loads its contents. All work, including the reply, runs on the given executor.
   /// - Parameter random: generates message IDs, so each store in a cluster needs a different seed.
-  public static func open(
+  package static func open(
     _ logs: any ReplicatedLogs, on storeExecutor: any Executor, random: Random,
     reply: @escaping @Sendable (Result<JetStreamMeta, MetaError>) -> Void
   ) {
@@ -35,7 +35,7 @@ public final class JetStreamMeta: MetaStore, PurgingMetaStore {
   }
 
   /// Served from memory, so it may miss the latest changes by other nodes.
-  public func list(_ bucket: String) throws(MetaError) -> [MetaRecord] {
+  package func list(_ bucket: String) throws(MetaError) -> [MetaRecord] {
     contents.entries(of: bucket).compactMap { key, entry in
       entry.value.map {
         MetaRecord(key: key, value: $0, revision: Revision(entry.sequence))
@@ -43,7 +43,7 @@ public final class JetStreamMeta: MetaStore, PurgingMetaStore {
     }.sorted { $0.key < $1.key }
   }
 
-  public func get(
+  package func get(
     _ bucket: String, _ key: String, on executor: any Executor,
     reply: @escaping @Sendable (Result<MetaRecord?, MetaError>) -> Void
   ) {
@@ -61,7 +61,7 @@ public final class JetStreamMeta: MetaStore, PurgingMetaStore {
     }
   }
 
-  public func put(
+  package func put(
     _ bucket: String, _ key: String, _ value: [UInt8], if condition: MetaCondition,
     on executor: any Executor, reply: @escaping @Sendable (Result<Revision, MetaError>) -> Void
   ) {
@@ -70,7 +70,7 @@ public final class JetStreamMeta: MetaStore, PurgingMetaStore {
     }
   }
 
-  public func delete(
+  package func delete(
     _ bucket: String, _ key: String, if condition: MetaCondition, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, MetaError>) -> Void
   ) {
@@ -88,7 +88,7 @@ public final class JetStreamMeta: MetaStore, PurgingMetaStore {
     }
   }
 
-  public func watch(_ bucket: String, changed: @escaping @Sendable (MetaChange) -> Void) {
+  package func watch(_ bucket: String, changed: @escaping @Sendable (MetaChange) -> Void) {
     storeExecutor.execute { [client] in client.value.watch(bucket, changed) }
   }
 
@@ -100,7 +100,7 @@ public final class JetStreamMeta: MetaStore, PurgingMetaStore {
   }
 
   /// Does not close the logs, which belong to the caller.
-  public func close(reply: @escaping @Sendable () -> Void) {
+  package func close(reply: @escaping @Sendable () -> Void) {
     storeExecutor.execute { [client] in client.value.close(reply) }
   }
 }

@@ -1,22 +1,22 @@
 // The address of the NATS servers, and the names of a cluster's streams and subjects on them.
 import Wire
 
-public struct JetStreamSettings: Sendable {
-  public var address: NatsAddress
-  public static let nameBytesMax = 64
+package struct JetStreamSettings: Sendable {
+  package var address: NatsAddress
+  package static let nameBytesMax = 64
   /// The cluster's name; see `isName`. Clusters with different names can share the NATS servers.
-  public var name: String
+  package var name: String
   /// The replication factor, from 1 to 5. A write is acknowledged once a majority of the replicas has synced it.
-  public var replicas = 3
+  package var replicas = 3
   /// Accepts servers that do not confirm that they sync each write. A power failure may then lose acknowledged records.
-  public var allowsUnsynced = false
-  public init(address: NatsAddress, name: String) {
+  package var allowsUnsynced = false
+  package init(address: NatsAddress, name: String) {
     self.address = address
     self.name = name
   }
 
   /// Whether `text` is a valid cluster name: 1 to 64 characters from a-z, 0-9 and `-`.
-  public static func isName(_ text: some StringProtocol) -> Bool {
+  package static func isName(_ text: some StringProtocol) -> Bool {
     1...nameBytesMax ~= text.utf8.count
       && text.utf8.allSatisfy { byte in
         switch byte {
@@ -76,17 +76,17 @@ struct JetStreamNames: Sendable {
 
 // The addresses of the NATS servers, and the credentials for them.
 
-public struct NatsAddress: Sendable {
+package struct NatsAddress: Sendable {
   /// URLs such as `nats://host:4222` or `tls://…`. One reachable server is enough to discover the others.
-  public var servers: [String]
-  public var user: (name: String, password: String)?
+  package var servers: [String]
+  package var user: (name: String, password: String)?
   /// A credentials file with a JWT and a key, as created by `nsc`.
-  public var credentialsFile: String?
+  package var credentialsFile: String?
   /// A PEM file with CA certificates that replace the system's.
-  public var authorityFile: String?
+  package var authorityFile: String?
   /// The PEM files of the client certificate and its key.
-  public var certificateFiles: (chain: String, key: String)?
-  public init(servers: [String]) { self.servers = servers }
+  var certificateFiles: (chain: String, key: String)?
+  package init(servers: [String]) { self.servers = servers }
 
   /// Whether any setting requires TLS.
   var isSecure: Bool {

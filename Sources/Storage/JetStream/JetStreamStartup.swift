@@ -5,22 +5,15 @@ import StorageCore
 import Wire
 
 /// Why a node cannot start on these servers, with a suggested fix for the operator.
-public struct JetStreamStartError: Error, Sendable, CustomStringConvertible {
-  public var description: String
+package struct JetStreamStartError: Error, Sendable, CustomStringConvertible {
+  package var description: String
   /// Whether retrying may help, for example if the servers are still starting.
   var isTransient = false
 }
 
 extension JetStreamLogs {
-  @available(*, deprecated, renamed: "connect(_:maxWait:)")
-  public static func connect(_ settings: JetStreamSettings, patience: Duration)
-    throws(JetStreamStartError) -> JetStreamLogs
-  {
-    try connect(settings, maxWait: patience)
-  }
-
   /// Connects to the servers and checks them, and retries for up to `maxWait` while they are not ready. Blocks.
-  public static func connect(_ settings: JetStreamSettings, maxWait: Duration = .seconds(20))
+  package static func connect(_ settings: JetStreamSettings, maxWait: Duration = .seconds(20))
     throws(JetStreamStartError) -> JetStreamLogs
   {
     guard let names = JetStreamNames(cluster: settings.name) else {
@@ -304,16 +297,16 @@ struct JetStreamSync {
 }
 
 /// The free capacity that the servers report. Sizes are bytes on disk, so a log counts once per replica.
-public struct JetStreamRoom: Sendable, Equatable {
+package struct JetStreamRoom: Sendable, Equatable {
   /// The free bytes of each server that responded.
-  public var servers: [Int] = []
+  package var servers: [Int] = []
   /// The free bytes of the account, or nil if it has no limit.
-  public var account: Int?
+  package var account: Int?
   /// The number of logs that the account can still create, or nil if it has no limit.
-  public var logs: Int?
+  package var logs: Int?
 
   /// Returns why `logs` more logs with `bytes` in total do not fit on `replicas` servers, or nil if no limit is known.
-  public func complaint(bytes: Int, logs: Int, replicas: Int) -> String? {
+  package func complaint(bytes: Int, logs: Int, replicas: Int) -> String? {
     if let left = self.logs, logs > left {
       return "\(logs) logs are needed, but this NATS account can create only \(left) more"
     }
@@ -332,7 +325,7 @@ public struct JetStreamRoom: Sendable, Equatable {
 
 extension JetStreamLogs {
   /// Measures the free capacity, omitting limits that are not reported. Blocks for a few seconds at most.
-  public func room() -> JetStreamRoom {
+  package func room() -> JetStreamRoom {
     var room = JetStreamRoom()
     let connection = writing.connection
     if let response = try? connection.request("$JS.API.INFO", within: .seconds(3)).first,

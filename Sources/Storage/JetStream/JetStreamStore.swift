@@ -4,7 +4,7 @@ import Synchronization
 import Wire
 
 /// A shard's state is known only after it is opened here, so `recovered` is empty and only the owner can read.
-public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, RelocatingStore,
+package final class JetStreamStore: LogStore, PoolingStore, RelocatingStore,
   SweepingStore
 {
   private let logs: any ReplicatedLogs
@@ -18,7 +18,7 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
   /// - Parameter readers: one executor per loop that verifies fetched frames. The loops themselves may be used.
   /// - Parameter random: generates message IDs, which must be unique across nodes and restarts. Seed it from the
   ///   system.
-  public init(
+  package init(
     _ logs: any ReplicatedLogs, options: JetStreamOptions, loops: [any Executor],
     readers: [any Executor], time: any TimeSource, random: Random
   ) {
@@ -53,11 +53,11 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
     loops[Int(shard.rawValue % UInt64(loops.count))]
   }
 
-  public func executor(of shard: ShardID) -> any Executor { loop(of: shard).executor }
+  package func executor(of shard: ShardID) -> any Executor { loop(of: shard).executor }
 
-  public var recovered: [ShardID: ShardSummary] { [:] }
+  package var recovered: [ShardID: ShardSummary] { [:] }
 
-  public func open(
+  package func open(
     _ shard: ShardID, epoch: Epoch, client: any LogClient,
     reply: @escaping @Sendable (Result<ShardRecovery, LogError>) -> Void
   ) {
@@ -66,23 +66,23 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
     loop.value.shard(shard).open(epoch: epoch, client: client, reply: reply)
   }
 
-  public var frameBytesMax: Int { options.frameBytesMax }
+  package var frameBytesMax: Int { options.frameBytesMax }
 
-  public func append(_ frame: Frame) {
+  package func append(_ frame: Frame) {
     guard let shard = loop(of: frame.shard).value.shards[frame.shard] else {
       preconditionFailure("shard \(frame.shard) was not opened")
     }
     shard.append(frame)
   }
 
-  public func room(for shard: ShardID) -> Int {
+  package func room(for shard: ShardID) -> Int {
     let queued = loop(of: shard).value.shards[shard]?.queuedBytes ?? 0
     return min(
       options.shardQueueBytesMax - queued,
       options.queueBytesMax - counters.queuedBytes.load(ordering: .relaxed))
   }
 
-  public func trim(_ shard: ShardID, before: Offset, epoch: Epoch) {
+  package func trim(_ shard: ShardID, before: Offset, epoch: Epoch) {
     guard let open = loop(of: shard).value.shards[shard] else {
       preconditionFailure("shard \(shard) was not opened")
     }
@@ -91,13 +91,13 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
 
   /// Records expire in whole index ranges of about 256 KiB, or a quarter of the size limit or an eighth of the age
   /// limit if that is less. In a log of many GiB, a range is about 1/4000 of the log.
-  public func expired(_ shard: ShardID, policy: Retention, now: Timestamp) -> Offset? {
+  package func expired(_ shard: ShardID, policy: Retention, now: Timestamp) -> Offset? {
     let loop = loop(of: shard).value
     if let open = loop.shards[shard], open.writer != nil { return open.expired(policy, now: now) }
     return loop.released[shard]?.expired(policy, now: now)
   }
 
-  public func read(
+  package func read(
     _ shard: ShardID, from: Offset, bytesMax: Int, on executor: any Executor,
     reply: @escaping @Sendable (ReadOutcome) -> Void
   ) {
@@ -107,7 +107,7 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
     open.reader.read(from: from, bytesMax: bytesMax, on: executor, reply: reply)
   }
 
-  public func find(
+  package func find(
     _ time: Timestamp, in shard: ShardID, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
   ) {
@@ -117,7 +117,7 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
     open.reader.find(time, on: executor, reply: reply)
   }
 
-  public func release(_ shard: ShardID, reply: @escaping @Sendable () -> Void) {
+  package func release(_ shard: ShardID, reply: @escaping @Sendable () -> Void) {
     let loop = loop(of: shard)
     guard let open = loop.value.shards[shard] else { return loop.executor.execute(reply) }
     open.release {
@@ -129,9 +129,9 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
     }
   }
 
-  public func remove(_ shard: ShardID) { loop(of: shard).value.remove(shard) }
+  package func remove(_ shard: ShardID) { loop(of: shard).value.remove(shard) }
 
-  public func close(reply: @escaping @Sendable () -> Void) {
+  package func close(reply: @escaping @Sendable () -> Void) {
     pools.stop()
     let all = JoinAll<Void>(loops.count) { _ in reply() }
     for (index, loop) in loops.enumerated() {
@@ -139,17 +139,17 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
     }
   }
 
-  public func hasLog(_ shard: ShardID, reply: @escaping @Sendable (Bool?) -> Void) {
+  package func hasLog(_ shard: ShardID, reply: @escaping @Sendable (Bool?) -> Void) {
     loop(of: shard).value.locator(of: shard).exists { reply(try? $0.get()) }
   }
 
-  public func setNodeCount(_ count: Int) { logs.capacity?.setNodeCount(count) }
+  package func setNodeCount(_ count: Int) { logs.capacity?.setNodeCount(count) }
 
-  public var storageLimit: String? { logs.capacity?.explanation }
+  package var storageLimit: String? { logs.capacity?.explanation }
 
-  public var unready: String? { logs.unready }
+  package var unready: String? { logs.unready }
 
-  public var warnings: [String] {
+  package var warnings: [String] {
     let absent = logs.absentServers
     let limits = logs.capacity?.warnings ?? []
     guard !absent.isEmpty else { return limits }
@@ -159,11 +159,11 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
     ]
   }
 
-  public var remarks: [String] { logs.neighbourRemark.map { [$0] } ?? [] }
+  package var remarks: [String] { logs.neighbourRemark.map { [$0] } ?? [] }
 
-  public var servers: LogServers? { logs.servers }
+  package var servers: LogServers? { logs.servers }
 
-  public var metrics: [MetricSample] {
+  package var metrics: [MetricSample] {
     counters.samples + (logs.capacity?.samples ?? []) + [
       MetricSample(
         "millrace_cluster_log_absent_servers", .gauge,
@@ -180,11 +180,6 @@ public final class JetStreamStore: LogStore, PoolingStore, PurgingStore, Relocat
 
   package func startRelocations(_ policy: RelocationPolicy) {
     pooled.context.relocations.start(policy)
-  }
-
-  package func retainedFrom(_ shard: ShardID) -> Offset? {
-    guard !pooled.context.relocations.isEnabled else { return nil }
-    return loop(of: shard).value.shards[shard]?.writer?.state.keptOffset
   }
 
   package func scrub(
@@ -353,31 +348,31 @@ final class StoreLoop {
 
 // The size limits and timeouts of `JetStreamStore`.
 
-public struct JetStreamOptions: Sendable {
+package struct JetStreamOptions: Sendable {
   /// The size of the largest frame, which must fit into one NATS message.
-  public var frameBytesMax = 4 << 20
+  package var frameBytesMax = 4 << 20
   /// The limit for batching frames into one message. In measurements, 256 KiB gave three quarters of the throughput of
   /// 1 MiB at a quarter of the latency.
-  public var messageBytes = 256 << 10
+  package var messageBytes = 256 << 10
   /// The limits on queued bytes, per shard and in total.
-  public var shardQueueBytesMax = 16 << 20
-  public var queueBytesMax = 256 << 20
+  var shardQueueBytesMax = 16 << 20
+  var queueBytesMax = 256 << 20
   /// A state snapshot is written after this many bytes, which limits how much the next owner must replay.
-  public var stateEveryBytes = 64 << 20
+  package var stateEveryBytes = 64 << 20
   /// A snapshot is also written once this many trimmed bytes cannot be purged without one.
-  public var stateAfterTrimBytes = 4 << 20
+  package var stateAfterTrimBytes = 4 << 20
   /// The total sizes of the caches of written frames and of fetched frames.
-  public var recentBytesMax = 64 << 20
-  public var historyBytesMax = 64 << 20
+  package var recentBytesMax = 64 << 20
+  package var historyBytesMax = 64 << 20
   /// The size of each fetch from the servers.
-  public var fetchBytes = 4 << 20
+  package var fetchBytes = 4 << 20
   /// If an append's outcome is unknown for this long, the shard fails until it is reopened. JetStream needs up to 9
   /// seconds to replace a leader.
-  public var lostAfter = Duration.seconds(20)
+  package var lostAfter = Duration.seconds(20)
   /// The interval at which an idle owner checks whether it has been fenced.
-  public var lookEvery = Duration.seconds(2)
+  package var lookEvery = Duration.seconds(2)
   /// The rate at which a node copies a shard to remove erased records. It searches four times as fast.
   package var relocationBytesPerSecond = 8 << 20
   package var pools = PoolOptions()
-  public init() {}
+  package init() {}
 }

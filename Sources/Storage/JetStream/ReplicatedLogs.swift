@@ -6,23 +6,23 @@ import StorageCore
 import Wire
 
 /// Names a log. Each message in a log has a subject, and sequence numbers count from 1 across all subjects.
-public struct ReplicatedLogName: Hashable, Sendable {
+package struct ReplicatedLogName: Hashable, Sendable {
   /// May contain letters, digits, `-` and `_`.
-  public var text: String
-  public init(_ text: String) { self.text = text }
+  package var text: String
+  package init(_ text: String) { self.text = text }
 }
 
-public struct LoggedMessage: Sendable {
-  public var sequence: UInt64
-  public var subject: String
+package struct LoggedMessage: Sendable {
+  package var sequence: UInt64
+  package var subject: String
   /// The deduplication ID that the writer chose.
-  public var messageID: String?
+  package var messageID: String?
   /// Whether the message is a tombstone for its subject.
-  public var isRemoval: Bool
-  public var payload: ByteBuffer
+  package var isRemoval: Bool
+  package var payload: ByteBuffer
   /// For a message from `watch`, the number of newer messages that the log had at delivery.
-  public var behind: UInt64
-  public init(
+  package var behind: UInt64
+  package init(
     sequence: UInt64, subject: String, messageID: String? = nil, isRemoval: Bool = false,
     payload: ByteBuffer, behind: UInt64 = 0
   ) {
@@ -36,7 +36,7 @@ public struct LoggedMessage: Sendable {
 }
 
 /// The precondition of an append.
-public enum AppendExpectation: Sendable, Equatable {
+package enum AppendExpectation: Sendable, Equatable {
   case anything
   /// The log's last message has this sequence number, or the log is empty if it is 0.
   case last(UInt64)
@@ -44,7 +44,7 @@ public enum AppendExpectation: Sendable, Equatable {
   case lastOfSubject(UInt64)
 }
 
-public enum ReplicatedLogError: Error, Sendable, Equatable {
+package enum ReplicatedLogError: Error, Sendable, Equatable {
   /// The precondition failed, so this attempt appended nothing. Reading shows whether an earlier attempt did.
   case sequenceMoved
   /// The outcome is unknown. The message may be retried with the same ID.
@@ -57,7 +57,7 @@ public enum ReplicatedLogError: Error, Sendable, Equatable {
 }
 
 extension ReplicatedLogError: CustomStringConvertible {
-  public var description: String {
+  package var description: String {
     switch self {
     case .sequenceMoved: "another writer has appended to the log"
     case .undecided(let reason), .refused(let reason): reason
@@ -67,19 +67,19 @@ extension ReplicatedLogError: CustomStringConvertible {
   }
 }
 
-public struct ReplicatedLogSettings: Sendable, Equatable {
+package struct ReplicatedLogSettings: Sendable, Equatable {
   /// The subject patterns that belong to the log.
-  public var subjects: [String]
+  package var subjects: [String]
   /// Whether the log is compacted to the last message of each subject.
-  public var keepsLastOnly: Bool
-  public init(subjects: [String], keepsLastOnly: Bool = false) {
+  package var keepsLastOnly: Bool
+  package init(subjects: [String], keepsLastOnly: Bool = false) {
     self.subjects = subjects
     self.keepsLastOnly = keepsLastOnly
   }
 }
 
 /// Each call replies exactly once on `executor`, never within the call, and within seconds even if the servers fail.
-public protocol ReplicatedLogs: AnyObject, Sendable {
+package protocol ReplicatedLogs: AnyObject, Sendable {
   typealias Reply<Value> = @Sendable (Result<Value, ReplicatedLogError>) -> Void
 
   /// Creates the log if it does not exist.
@@ -145,8 +145,8 @@ public protocol ReplicatedLogs: AnyObject, Sendable {
 }
 
 extension ReplicatedLogs {
-  public var absentServers: [String] { [] }
-  public var servers: LogServers? { nil }
-  public var neighbourRemark: String? { nil }
-  public var capacity: JetStreamCapacity? { nil }
+  package var absentServers: [String] { [] }
+  package var servers: LogServers? { nil }
+  package var neighbourRemark: String? { nil }
+  package var capacity: JetStreamCapacity? { nil }
 }

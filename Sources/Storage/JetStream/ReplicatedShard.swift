@@ -50,7 +50,6 @@ final class ReplicatedShard {
   /// Jobs to run once the current release or takeover has completed.
   private var whenSettled: [() -> Void] = []
   private(set) var isRemoved = false
-  private var hasReportedRepair = false
   private(set) lazy var reader = ReplicatedShardReader(self)
 
   var job: RelocationJob?
@@ -137,7 +136,6 @@ final class ReplicatedShard {
       loop.counters.takeoverLatency.withLock { $0.record(spent) }
       scheduleFenceCheck(state.sequence)
       opened(.success(state.recovery))
-      reportRepair(at: state.repeatsLengthAt)
     }
   }
 
@@ -286,13 +284,6 @@ final class ReplicatedShard {
       client = nil
       proceed()
     }
-  }
-
-  /// Notifies the client only once, although the same records may be read many times.
-  func reportRepair(at offset: Offset?) {
-    guard let offset, let client, !hasReportedRepair else { return }
-    hasReportedRepair = true
-    client.log(id, mended: offset..<(offset + 2))
   }
 
   /// An idle owner has no append that could fail, so after a pause it could miss a takeover. If nothing was written

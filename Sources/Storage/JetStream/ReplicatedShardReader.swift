@@ -147,9 +147,8 @@ final class ReplicatedShardReader {
   private func fetched(_ number: UInt64, _ found: FetchValidator.Outcome) {
     guard let index = fetches.firstIndex(where: { $0.number == number }) else { return }
     switch found {
-    case .run(let run, let repeatsLengthAt):
+    case .run(let run):
       fetches.remove(at: index)
-      shard.reportRepair(at: repeatsLengthAt)
       loop.history.insert(run, of: shard.id)
       for waiter in takeWaiters() { read(waiter) }
     case .noRecords(let next, let isAfterGap): sendFetch(number, from: next, isAfterGap: isAfterGap)
@@ -260,8 +259,7 @@ final class ReplicatedShardReader {
 /// Validates the response to one fetch from the servers.
 struct FetchValidator: Sendable {
   enum Outcome: Sendable {
-    /// `repeatsLengthAt` is the first record that version 0.1.0 stored with a duplicated length, if any.
-    case run(FrameCache.Run, repeatsLengthAt: Offset?)
+    case run(FrameCache.Run)
     /// The messages contained no records, so the fetch continues at `next`.
     case noRecords(next: UInt64, isAfterGap: Bool)
     /// The messages below this offset were purged, although no trim covers them. Records continue at `next`.
@@ -291,7 +289,6 @@ struct FetchValidator: Sendable {
     let isAfterGap = isAfterGap || messages.first?.sequence ?? first > first
     var end = start
     var next = first
-    var repeatsLengthAt: Offset?
     for message in messages where message.sequence <= last {
       guard message.sequence >= next else { continue }
       var hasRecords = false
@@ -308,10 +305,6 @@ struct FetchValidator: Sendable {
             end = chunk.end
             hasRecords = true
             chunks.append(chunk)
-            chunk.forEachFrame { header, frame in
-              guard repeatsLengthAt == nil, header.repeatsLength(in: frame) else { return }
-              repeatsLengthAt = header.baseOffset
-            }
           }
         } catch {
           // Return the intact prefix. The rest is fetched again.
@@ -323,9 +316,7 @@ struct FetchValidator: Sendable {
       // After a gap in the sequence numbers, only contiguous offsets prove that the gap contained no records.
       if hasRecords || chunks.isEmpty || message.sequence == next { next = message.sequence + 1 }
     }
-    if !chunks.isEmpty {
-      return .run(FrameCache.Run(chunks, next: next), repeatsLengthAt: repeatsLengthAt)
-    }
+    if !chunks.isEmpty { return .run(FrameCache.Run(chunks, next: next)) }
     if next > last { return .gone(below: tail, next: next) }
     return next > first ? .noRecords(next: next, isAfterGap: isAfterGap) : .missing(nil)
   }

@@ -191,7 +191,7 @@ final class ShardLocator {
       })
   }
 
-  /// A shard without an entry can have records if version 0.1.0 created its log, or if the registry was lost.
+  /// A shard without an entry can have records if its log was never registered, or if the registry was lost.
   private func checkIsNew(_ pool: PoolID, reply done: @escaping LogCallback<Bool>) {
     let checked: LogCallback<Bool> = onLocalSuccess(else: done) { [self] (isNew: Bool) in
       guard isNew, context.relocations.isEnabled else { return done(.success(isNew)) }

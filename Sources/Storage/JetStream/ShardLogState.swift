@@ -36,8 +36,6 @@ package struct ShardLogState: Sendable {
   var snapshot = SnapshotLocation()
   /// Whether the last writer may not have noticed yet that it is fenced.
   var hasFormerOwner = false
-  /// The first record that version 0.1.0 stored with a duplicated length, if any.
-  private(set) var repeatsLengthAt: Offset?
 
   /// The state of an empty log.
   package init(_ shard: ShardID) {
@@ -200,7 +198,6 @@ package struct ShardLogState: Sendable {
       tail = frame.endOffset
       lastTimestamp = frame.timestamp
       position += frame.byteCount
-      if repeatsLengthAt == nil, frame.repeatsLength { repeatsLengthAt = frame.baseOffset }
       guard !frame.flags.isDisjoint(with: [.producer, .idempotency]) else { return }
       stamps.remember(
         StampedRange(

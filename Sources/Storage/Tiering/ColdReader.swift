@@ -142,7 +142,7 @@ struct ColdReader {
         objects.needsCheck = true
         objects.context.health.readFailures.add(1)
         if case .damaged = error, let offset { objects.report(error, as: .corruption, at: offset) }
-        if case .lost = error { objects.unreadable = offset ?? objects.unreadable }
+        if error.isTemporary { objects.unreadable = offset ?? objects.unreadable }
       }
       guard case .failure(.damaged(let name, let position, let reason)) = result else {
         return reply(result)

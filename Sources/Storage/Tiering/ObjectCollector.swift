@@ -107,8 +107,8 @@ final class ObjectCollector {
     if let gap = index.gaps.first { return reply(.failure(.lost(TierIndex.describe(gap)))) }
     guard let offset = objects.unreadable.take() else { return reply(.success(())) }
     ColdReader(objects).read(from: offset, bytesMax: 1) { outcome in
-      guard case .failed(.lost(let reason)) = outcome else { return reply(.success(())) }
-      reply(.failure(.lost(reason)))
+      guard case .failed(let error) = outcome, error.isTemporary else { return reply(.success(())) }
+      reply(.failure(error))
     }
   }
 

@@ -109,9 +109,10 @@ extension ShardObjects {
   func report(_ error: LogError, as kind: TierFailure.Kind, at offset: Offset? = nil) {
     if case .fenced = error { return }
     guard error != .gone, let entry else { return }
+    let reason = if case .bucket(let reason) = error { reason } else { error.reason }
     context.health.add(
       TierFailure(
-        kind: kind, stream: entry.stream, shard: shard, reason: error.bucketFailure ?? error.reason,
+        kind: kind, stream: entry.stream, shard: shard, reason: reason,
         since: context.time.now, offset: offset))
   }
 }

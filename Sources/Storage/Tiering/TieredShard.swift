@@ -150,7 +150,7 @@ final class TieredShard: LogClient {
 
   func log(_ shard: ShardID, undecided error: LogError) {
     switch error {
-    case .fenced, .lost, .gone: close()
+    case .fenced, .lost, .bucket, .gone: close()
     case .full, .device, .damaged: attempt += 1
     }
     client?.log(shard, undecided: error)
@@ -164,5 +164,4 @@ final class TieredShard: LogClient {
     client?.log(shard, trimmed: earliest, bytes: reportedBytes)
   }
 
-  func log(_ shard: ShardID, mended offsets: Range<Offset>) { client?.log(shard, mended: offsets) }
 }

@@ -123,11 +123,6 @@ public struct Frame: Sendable {
     bytes.withUnsafeReadableBytes { raw in FrameHeader(validated: raw).extras(in: raw) }
   }
 
-  /// See `FrameHeader.repeatsLength(in:)`.
-  public var repeatsLength: Bool {
-    count == 2 && bytes.withUnsafeReadableBytes { FrameHeader(validated: $0).repeatsLength(in: $0) }
-  }
-
   /// A slice of `bytes` with the annex, if the frame has one.
   public var annex: ByteBuffer? {
     let range = bytes.withUnsafeReadableBytes { raw in

@@ -127,7 +127,7 @@ public struct FrameHeader: Sendable {
   }
 
   /// Validates the payload's structure without its checksum.
-  /// - Parameter isNew: Whether this process built the frame. If so, the known defect of version 0.1.0 is rejected.
+  /// - Parameter isNew: Whether this process built the frame. If so, a repeated first length is rejected.
   func checkRecords(
     _ frame: UnsafeRawBufferPointer, isNew: Bool = false
   ) throws(FrameDamage) {
@@ -158,8 +158,8 @@ public struct FrameHeader: Sendable {
 
   /// Returns the position of the first metadata entry. `frame` must end with its metadata.
   ///
-  /// For two lines without a final newline, version 0.1.0 wrote the first length twice. Such frames remain in logs, so
-  /// the repeated length is skipped.
+  /// A stored plain frame of two records may have its first length twice. Such frames can be in NATS, buckets and
+  /// backups, which no migration rewrites, so the repeated length is skipped.
   @usableFromInline
   func firstEntry(in frame: UnsafeRawBufferPointer) -> Int {
     guard count == 2, flags.contains(.plain) else { return metaStart }
@@ -170,14 +170,6 @@ public struct FrameHeader: Sendable {
       return metaStart
     }
     return second
-  }
-
-  /// Whether a validated frame repeats its first length. Such a frame is read correctly now, but version 0.1.0 returned
-  /// corrupt values for it.
-  public func repeatsLength(in frame: UnsafeRawBufferPointer) -> Bool {
-    guard kind == .records else { return false }
-    let meta = UnsafeRawBufferPointer(rebasing: frame[..<metaEnd(in: frame)])
-    return firstEntry(in: meta) > metaStart
   }
 
   /// Returns the annex of a complete, validated frame, or nil if it has none.

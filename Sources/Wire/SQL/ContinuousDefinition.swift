@@ -180,7 +180,6 @@ package struct ContinuousPlan: Sendable, Equatable {
   package var usesEventTime: Bool
   package var usesPanes = false
   package var sharesDistinctValues = false
-  package var hasTopList = false
   /// For each `GROUP BY` term of a view, the result column that shows it, or an empty name. The list is empty if no
   /// column shows the first term.
   package var keyColumns: [String] = []

@@ -236,14 +236,18 @@ struct TokensCreate: AsyncParsableCommand {
     let thread = ThreadExecutor(name: "catalog")
     var random = SystemRandomNumberGenerator()
     let names = Random(seed: random.next())
-    let error: MetaError? = await withCheckedContinuation { continuation in
+    let error: CatalogLoadError? = await withCheckedContinuation { continuation in
       JetStreamMeta.open(logs, on: thread, random: names) { opened in
         switch opened {
-        case .failure(let error): continuation.resume(returning: error)
+        case .failure(let error): continuation.resume(returning: .store(error))
         case .success(let meta):
-          seed.store(in: meta, on: thread) { error in
+          let finish: @Sendable (CatalogLoadError?) -> Void = { error in
             meta.close { continuation.resume(returning: error) }
           }
+          do throws(CatalogLoadError) { _ = try Migrations(for: meta) } catch {
+            return finish(error)
+          }
+          seed.store(in: meta, on: thread) { finish($0.map(CatalogLoadError.store)) }
         }
       }
     }
@@ -255,6 +259,7 @@ struct TokensCreate: AsyncParsableCommand {
           + "\(location.name).\n"
       )
     }
+    if case .newerFormat(let version) = error { throw .newerFormat(version) }
     throw StartFailure(
       reason: "cannot save the token: \(error)",
       hint:

@@ -16,6 +16,7 @@ extension RestoreCommand {
       scratch.removeIfInterrupted()
       if !quiet { Console.error("Unpacking and verifying the archive in \(scratch.data).\n") }
       let unpacked = try unpack(archive, to: scratch.data)
+      try await migrate(scratch.data)
       if let verification = verify(scratch.data), verification.isDamaged {
         throw MigrationFailure(
           "the backup contains corrupt data.\n"

@@ -120,6 +120,7 @@ struct RestoreCommand: AsyncParsableCommand {
   private func restore(_ archive: String, to data: String) async throws {
     let lists = try openErasureLists()
     let unpacked = try unpack(archive, to: data)
+    try await migrate(data)
     let erasures = try await apply(lists, to: data, isForCluster: false)
     Console.output(
       """
@@ -185,8 +186,23 @@ struct RestoreCommand: AsyncParsableCommand {
     }
   }
 
-  /// The archive's checksum only proves that it is what the server sent. Backups from earlier releases, and those taken
-  /// with --allow-corrupt, can contain corrupt data.
+  /// Converts an unpacked archive to the latest format, and removes one that has a newer format.
+  func migrate(_ data: String) async throws {
+    do {
+      try await Migrations.apply(toDirectory: data, time: SystemTime()) { [quiet] message in
+        if !quiet { Console.error("millrace: \(message)\n") }
+      }
+    } catch CatalogLoadError.newerFormat(let version) {
+      try? RestoredDirectory(data).clear()
+      throw failure("\(CatalogLoadError.newerFormat(version)).\nNothing was restored.")
+    } catch {
+      // The verification reports any corruption, and a server repeats the migration.
+      Console.error("millrace: warning: the restored data was not migrated: \(error)\n")
+    }
+  }
+
+  /// The archive's checksum only proves that it is what the server sent. A backup can still contain corrupt data, for
+  /// example if it was taken with --allow-corrupt.
   func verify(_ data: String) -> StoreVerification? {
     let inspector: StoreInspector
     do throws(InspectionFailure) {

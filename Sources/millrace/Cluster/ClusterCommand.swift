@@ -1,4 +1,4 @@
-// `millrace cluster`: shows the status of a cluster, drains and resumes nodes, and enables pools.
+// `millrace cluster`: shows the status of a cluster, drains and resumes nodes, enables pools and finishes upgrades.
 import ArgumentParser
 import CLI
 import Engine
@@ -7,7 +7,7 @@ import Wire
 struct ClusterCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "cluster",
-    abstract: "Show the status of a cluster, drain or resume nodes, or enable pools.",
+    abstract: "Show the status of a cluster, or manage its nodes, pools and upgrades.",
     discussion: """
       You can send these commands to any node of the cluster:
 
@@ -22,6 +22,7 @@ struct ClusterCommand: ParsableCommand {
       """,
     subcommands: [
       ClusterStatus.self, ClusterDrain.self, ClusterResume.self, ClusterEnablePools.self,
+      ClusterFinishUpgrade.self,
     ])
 }
 
@@ -99,19 +100,36 @@ struct ClusterResume: ParsableCommand {
 struct ClusterEnablePools: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "enable-pools",
-    abstract: "Let an upgraded cluster store small shards in shared NATS streams.",
+    abstract: "Let a cluster store small shards in shared NATS streams.",
     discussion: """
       Pools raise a cluster's capacity from a few thousand streams to 100,000. Existing records \
-      stay where they are. Upgrade every node first. This cannot be undone: versions without \
-      pools can no longer start on this cluster. The command fails on NATS 2.12.0 and 2.12.1, \
-      which pools can deadlock.
+      stay where they are. This cannot be undone. The command fails during an upgrade, and on NATS \
+      2.12.0 and 2.12.1, which pools can deadlock.
       """)
 
   @OptionGroup var options: ClusterClientOptions
 
   func run() throws {
-    try ClusterClient(options, isOperation: true).enablePools()
-    Console.output("Pools are enabled. Versions without pools can no longer join this cluster.\n")
+    try ClusterClient(options, isOperation: true).perform("enable-pools")
+    Console.output("Pools are enabled.\n")
+  }
+}
+
+struct ClusterFinishUpgrade: ParsableCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "finish-upgrade",
+    abstract: "Finish an upgrade without the old nodes that were removed.",
+    discussion: """
+      A cluster migrates its store when its last node is upgraded. Run this command only if an old \
+      node will not return. The cluster cannot be rolled back afterwards. The command fails while \
+      an old node is running.
+      """)
+
+  @OptionGroup var options: ClusterClientOptions
+
+  func run() throws {
+    try ClusterClient(options, isOperation: true).perform("finish-upgrade")
+    Console.output("The store has the latest format.\n")
   }
 }
 

@@ -214,7 +214,18 @@ struct ClusterDiagnosis {
     return parts.dropLast().joined(separator: ", ") + " and " + last
   }
 
-  /// A line that starts with a newline, or nothing for a single server or an earlier release.
+  /// Text to follow a sentence, or nothing if the node reports no format.
+  private var formatSummary: String {
+    guard let format = cluster["format"], let version = format["version"]?.asInteger else {
+      return ""
+    }
+    let waiting = format["waiting_for"]?.asTexts ?? []
+    guard !waiting.isEmpty else { return " The store has format \(version)." }
+    return "\nUpgrade in progress: the store keeps format \(version), and a rollback is possible, "
+      + "until these nodes are upgraded: \(waiting.joined(separator: ", "))."
+  }
+
+  /// A line that starts with a newline, or nothing for a single server.
   private var poolSummary: String {
     guard let pools = cluster["pools"], let isEnabled = pools["enabled"]?.asBool else { return "" }
     guard isEnabled else {
@@ -249,10 +260,8 @@ struct ClusterDiagnosis {
         })
     }
     let findings = findings.map { ($0.isWrong ? "! " : "  ") + $0.text + "\n" }.joined()
-    let features = (cluster["features"]?.asArray ?? []).compactMap(\.asString)
-    let inUse = features.isEmpty ? "" : " Features in use: \(features.joined(separator: ", "))."
     return """
-      \(name), with streams stored \(store), as reported by \(node).\(inUse)\(poolSummary)
+      \(name), with streams stored \(store), as reported by \(node).\(formatSummary)\(poolSummary)
 
       \(table.text)
       \(findings.isEmpty ? "No problems found.\n" : findings)\

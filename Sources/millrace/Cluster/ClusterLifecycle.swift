@@ -40,8 +40,6 @@ final class ClusterLifecycle {
   private var drainingNodes: Set<NodeID> = []
   /// For how many seconds the store's reachability has differed from what this node announces.
   private var secondsOfStoreMismatch = 0
-  /// When each node that lacks a feature in use was last told to drain.
-  private var drainedAt: [NodeID: Duration] = [:]
   private var rejectionsSeen: UInt64 = 0
   private var rejectionsLoggedAt: Duration?
 
@@ -158,7 +156,6 @@ final class ClusterLifecycle {
       addresses = snapshot.addresses
       hooks.addresses(addresses)
     }
-    drainOutdatedNodes(snapshot)
     if let view = snapshot.settled, isNewView || view != settled {
       if isNewView { logView(snapshot, view) }
       settled = view
@@ -168,30 +165,6 @@ final class ClusterLifecycle {
     show(
       snapshot.report(
         cluster: setup.label, viewChanges: viewChanges, now: (MemberDriver.now, clock.now)))
-  }
-
-  /// Drains the nodes that lack a feature in use. Such a node cannot start, but it may have been running and
-  /// unreachable when the feature was enabled. It would then compete for shards that this node does not assign to it.
-  private func drainOutdatedNodes(_ snapshot: MembershipSnapshot) {
-    let (features, now) = (hooks.features(), clock.monotonic)
-    let before = drainedAt
-    drainedAt = [:]
-    guard !features.isEmpty else { return }
-    for member in snapshot.members where member.status.isPresent && member.id != setup.id {
-      guard let other = NodeAttributes(member.profile.metadata), !other.isDraining,
-        !other.features.isSuperset(of: features)
-      else { continue }
-      let node = NodeID(member.id.text)
-      drainedAt[node] = before[node]
-      if let last = before[node], now - last < .seconds(1) { continue }
-      if before[node] == nil {
-        logger.error(
-          "draining a node that does not support the features in use; upgrade or stop it",
-          metadata: ["other": "\(node)", "version": "\(other.version)", "features": "\(features)"])
-      }
-      drainedAt[node] = now
-      hooks.setDraining(node, true, executor) { _ in }
-    }
   }
 
   private func logView(_ snapshot: MembershipSnapshot, _ view: ClusterView) {

@@ -22,8 +22,6 @@ struct ClusterHooks: Sendable {
   var superseded: @Sendable () -> Void
   /// Returns whether this node's writes to the store are failing.
   var isStoreUnavailable: @Sendable () -> Bool = { false }
-  /// Returns the names of the gated features that the store uses.
-  var features: @Sendable () -> [String] = { [] }
   /// Returns the current ownership of shards, subscriptions and connectors.
   var homes: @Sendable () -> ShardOwnership
   var hasQueries: @Sendable () -> Bool
@@ -206,7 +204,7 @@ struct NodeAddresses: Sendable {
     attributes = NodeAttributes(
       address: PeerAddress(http, isTLS: configuration.tlsCert != nil),
       zone: configuration.cluster.zone, version: Version.number)
-    if configuration.tier.url == nil { attributes.features.remove(Feature.tiering.rawValue) }
+    attributes.hasBucket = configuration.tier.url != nil
   }
 }
 

@@ -4,6 +4,7 @@ import Gateway
 import IO
 import Logging
 import NIOCore
+import Synchronization
 import Wire
 
 /// The components that a cluster node has in addition to those of a single server.
@@ -13,6 +14,7 @@ final class ClusterParticipant: Sendable {
   private let configuration: Configuration
   private let clock: any TimeSource
   private let logger: Logger
+  private let refusal = Mutex<StartFailure?>(nil)
 
   init(
     _ configuration: Configuration, _ store: NATSLocation, lanes: [EventLoopExecutor],
@@ -41,7 +43,10 @@ final class ClusterParticipant: Sendable {
   /// Whether a newer process uses this node's name.
   var isSuperseded: Bool { member.isSuperseded }
 
-  var engineConfiguration: ClusterConfiguration {
+  /// The reason that the node had to stop after it had joined.
+  var failure: StartFailure? { refusal.withLock { $0 } }
+
+  func engineConfiguration(upgrade: ClusterUpgrade?) -> ClusterConfiguration {
     var engine = ClusterConfiguration(node: member.node, peers: peers)
     engine.identity = NodeIdentity(
       gossip: configuration.gossipAddress.description, keyMark: Self.mark(of: member.keys))
@@ -55,13 +60,31 @@ final class ClusterParticipant: Sendable {
           "stream": "\(shard.stream)", "shard": "\(shard.index)", "to": "\(shard.node)",
         ])
     }
+    upgrade?.adapt(&engine)
     return engine
+  }
+
+  /// - Parameter stop: Called if the node cannot take part in this cluster. `failure` then has the reason.
+  func start(_ upgrade: ClusterUpgrade, in engine: Engine, stop: @escaping @Sendable () -> Void) {
+    upgrade.start(in: engine) { [self] node in
+      let version = member.report.nodes.first { $0.id == node }?.version ?? "an unknown version"
+      let failure = StartFailure(
+        reason: "node \(node) runs Millrace \(version), but \(Version.number) can only run beside "
+          + "nodes of version \(PreviousRelease.name)",
+        hint: "The store is unchanged. To upgrade, stop all nodes and then start them with this "
+          + "version. Or first upgrade every node to \(PreviousRelease.name).")
+      refusal.withLock { $0 = failure }
+      stop()
+    }
   }
 
   /// Starts serving calls from other nodes, and forwarding requests to the nodes that own their resources.
   func attach(to gateway: Gateway, _ engine: Engine) {
     gateway.attach(member)
-    gateway.attach(peers: peers, host: NodeServer(engine, member)) { engine.home(of: $0) }
+    let host = NodeServer(engine, member)
+    gateway.attach(peers: peers, host: engine.upgrade?.translating(host) ?? host) {
+      engine.home(of: $0)
+    }
   }
 
   /// Announces this node to the cluster. The HTTP server must already be listening on `port`.
@@ -78,7 +101,7 @@ final class ClusterParticipant: Sendable {
         update: { engine.apply($0) },
         addresses: { peers.know($0) },
         keys: { peers.use(Self.secret($0, of: store.name)) }, superseded: superseded,
-        isStoreUnavailable: { engine.isStoreUnavailable }, features: { engine.features },
+        isStoreUnavailable: { engine.isStoreUnavailable },
         homes: { ShardOwnership(engine, here: node) }, hasQueries: { !engine.allQueries.isEmpty },
         prepareMove: { queries.prepareMove(draining: $0, on: $1, reply: $2) },
         setDraining: { NodeServer.setDraining($0, isDraining: $1, by: peers, on: $2, reply: $3) }))

@@ -54,33 +54,43 @@ extension OpenedStore {
       }
     }
     let meta: JetStreamMeta
-    let catalog: CatalogContents
+    var catalog: CatalogContents
+    var upgrade: ClusterUpgrade?
     do {
       meta = try opened.get()
+      let migrations = try Migrations(for: meta)
       try await Self.checkMigrationIsComplete(meta, location)
-      catalog = try CatalogContents.load(meta)
+      catalog = try migrations.loadCatalog(meta.list)
       try Self.checkCatalog(catalog, covers: known, highestPooled, location, logger)
+      let report: @Sendable (String) -> Void = { logger.notice("\($0)") }
+      if catalog.hasEpoch, catalog.format != StoreFormat(StoreFormat.latest) {
+        upgrade = ClusterUpgrade(
+          migrations, of: meta, on: catalogThread, time: clock, report: report)
+      } else if !migrations.isEmpty {
+        // No node has used the store, so there is none to wait for.
+        try await CatalogMigration(meta, on: catalogThread, time: clock, report: report).run()
+        catalog = try CatalogContents.load(meta)
+      }
     } catch let failure as StartFailure {
       logs.close()
       throw failure
     } catch {
       logs.close()
-      if let damage = error as? CatalogLoadError,
-        let failure = StartFailure(unknownFeatureIn: damage)
-      {
-        throw failure
-      }
+      if case CatalogLoadError.newerFormat(let version) = error { throw .newerFormat(version) }
       throw StartFailure(
         reason: "--store: cannot read the catalog at \(location.description): \(error)",
         hint:
           "Check the logs of the NATS servers. Run `nats stream report` to see whether the "
           + "streams have a leader.")
     }
-    self.init(logs, meta, on: catalogThread, catalog, configuration, lanes: lanes, clock: clock)
+    self.init(
+      logs, upgrade?.meta ?? meta, on: catalogThread, catalog, configuration, lanes: lanes,
+      clock: clock)
+    self.upgrade = upgrade
   }
 
   private init(
-    _ logs: JetStreamLogs, _ meta: JetStreamMeta, on catalogThread: ThreadExecutor,
+    _ logs: JetStreamLogs, _ meta: any MetaStore, on catalogThread: ThreadExecutor,
     _ catalog: CatalogContents, _ configuration: Configuration, lanes: [any Executor],
     clock: any TimeSource
   ) {
@@ -120,7 +130,7 @@ extension OpenedStore {
         throw StartFailure(lostCatalogOf: log.text, location, shardsBelow: catalog.shardsBelow)
       }
     case .failure(let error):
-      // Version 0.1.0 did not need this permission, so existing NATS users may lack it.
+      // A cluster without pools also runs without this permission.
       logger.warning(
         """
         could not check whether NATS has logs that are missing from the catalog; the node's NATS \

@@ -30,8 +30,9 @@ struct NodeAttributes: Sendable, Equatable {
   /// Whether the node has been unable to reach the store for several seconds.
   var isStoreUnavailable = false
   var version: String
-  /// The names of the gated features that the node supports.
-  var features = Feature.names
+  /// The latest store format that the node supports.
+  var format = StoreFormat.latest
+  var hasBucket = true
 
   /// Whether the node is meant to own no shards.
   var wantsDraining: Bool { isDraining != isPreparingMove }
@@ -42,11 +43,13 @@ struct NodeAttributes: Sendable, Equatable {
   private static let draining = "draining"
   private static let version = "version"
   private static let store = "store"
-  private static let features = "features"
+  private static let format = "format"
+  private static let bucket = "bucket"
 
   var metadata: Metadata {
     var pairs = [(Self.address, address.description), (Self.version, version)]
-    pairs.append((Self.features, features.sorted().joined(separator: ",")))
+    pairs += [(Self.format, String(format))] + PreviousRelease.metadata(hasBucket: hasBucket)
+    if !hasBucket { pairs.append((Self.bucket, "none")) }
     if let zone { pairs.append((Self.zone, zone)) }
     if isDraining { pairs.append((Self.draining, "true")) }
     if isPreparingMove { pairs.append((Self.preparing, "true")) }
@@ -66,8 +69,10 @@ extension NodeAttributes {
     self.init(
       address: address, zone: metadata[Self.zone], isDraining: metadata[Self.draining] == "true",
       isPreparingMove: metadata[Self.preparing] == "true",
-      isStoreUnavailable: metadata[Self.store] == "away", version: metadata[Self.version] ?? "",
-      features: Set((metadata[Self.features] ?? "").split(separator: ",").map(String.init)))
+      isStoreUnavailable: metadata[Self.store] == "away", version: metadata[Self.version] ?? "")
+    (format, hasBucket) =
+      metadata[Self.format].flatMap { Int($0) }.map { ($0, metadata[Self.bucket] != "none") }
+      ?? PreviousRelease.attributes { metadata[$0] }
   }
 }
 
@@ -93,9 +98,8 @@ struct MembershipSnapshot {
       nodes: nodes.map { id, attributes in
         var node = ClusterNode(
           id: id, isDraining: attributes.isDraining,
-          isCutOff: attributes.isStoreUnavailable && isReached,
-          messages: ["0.1.": 1, "0.2.": 2, "0.3.": 2][String(attributes.version.prefix(4))] ?? 3)
-        node.features = attributes.features
+          isCutOff: attributes.isStoreUnavailable && isReached)
+        (node.format, node.hasBucket) = (attributes.format, attributes.hasBucket)
         return node
       })
   }

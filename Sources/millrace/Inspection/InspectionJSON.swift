@@ -11,7 +11,7 @@ enum InspectionJSON {
       "streams": .array(inspection.streams.map { stream($0, inspection.tiers) }),
       "subscriptions": .array(inspection.subscriptions.map(subscription)),
       "connectors": .array(inspection.connectors.map(connector)),
-      "features": .array(inspection.features.map(JSONValue.string)),
+      "format": inspection.format.map(JSONValue.int) ?? .null,
       "strays": .array(inspection.strays.map { shard($0, index: nil) }),
       "lanes": .array(inspection.lanes.map(lane)),
       "findings": .array(inspection.findings.map { finding($0, inspection.shardNames) }),
@@ -133,7 +133,6 @@ enum InspectionJSON {
       "offset": finding.position.map { decimal($0) } ?? .null,
       "what": .string(finding.what),
       "lost": records(finding.losses, names),
-      "mended": records(finding.mended, names),
     ])
   }
 

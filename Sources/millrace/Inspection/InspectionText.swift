@@ -21,9 +21,10 @@ enum InspectionText {
     if !inspection.subscriptions.isEmpty { text += "\n" + subscriptions(inspection).text }
     if !inspection.connectors.isEmpty { text += "\n" + connectors(inspection).text }
     if !inspection.queries.isEmpty { text += "\n" + queries(inspection).text }
-    if !inspection.features.isEmpty {
-      text += "\nFeatures in use: \(inspection.features.joined(separator: ", ")). "
-      text += "Versions without them cannot open this store.\n"
+    if let format = inspection.format {
+      let note =
+        format < StoreFormat.latest ? " A server of this version migrates it at startup." : ""
+      text += "\nThe store has format \(format).\(note)\n"
     }
     let all =
       inspection.streams.flatMap(\.shards) + inspection.subscriptions.map(\.journal)
@@ -197,7 +198,6 @@ enum InspectionText {
       text += finding.position.map { ", byte \($0)" } ?? ""
       text += ": \(finding.what)\n"
       for loss in finding.losses { text += "  lost: \(loss.words(names))\n" }
-      for line in finding.mended.lines(names) { text += "  \(line)\n" }
     }
     return text
   }
@@ -226,9 +226,8 @@ extension RecordLoss {
       switch names[shard] {
       case .shard(let stream, let index): "\(stream), shard \(index) (id \(shard))"
       case .journal(let subscription): "the journal of subscription \(subscription) (id \(shard))"
-      case .checkpoints(let connector):
-        names[shard]?.query.map { "the journal of \($0.kind.rawValue) \($0.name) (id \(shard))" }
-          ?? "the checkpoints of connector \(connector) (id \(shard))"
+      case .checkpoints(let connector): "the checkpoints of connector \(connector) (id \(shard))"
+      case .query(let kind, let name): "the journal of \(kind.rawValue) \(name) (id \(shard))"
       case .log(let connector): "the log of connector \(connector) (id \(shard))"
       case nil: nil
       }

@@ -138,12 +138,6 @@ struct Configuration: Sendable, Equatable {
       \.idempotencyKeysMax, in: 1...100_000_000))
   var idempotencyKeysMax: Int? = nil
   @Declared(
-    .toggle(
-      "legacy-key-format",
-      "Store idempotency keys in the slower format of earlier versions, to allow a rollback.",
-      \.legacyKeyFormat))
-  var legacyKeyFormat: Bool = false
-  @Declared(
     .count(
       "delivery-ids-max",
       "Maximum number of webhook delivery IDs stored per shard. Each ID is kept for three days.",

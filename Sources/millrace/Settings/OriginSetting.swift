@@ -5,8 +5,7 @@ enum OriginSetting {
   /// No page has an origin with one of these schemes, so an entry with one is a mistake.
   private static let schemesWithoutPages: Set<Substring> = ["file", "ftp", "ws", "wss"]
 
-  /// Accepts `*`, the origin of an app, and every http or https entry without a path. Earlier releases started with
-  /// any of the latter, so an unsupported pattern among them causes only one of the `warnings`.
+  /// Accepts `*`, an origin such as that of a web page or an app, and a pattern of origins.
   static func check(_ entry: String) throws(Setting.Rejection) {
     if entry == "*" { return }
     let scheme = entry.prefix { $0 != ":" }
@@ -18,25 +17,12 @@ enum OriginSetting {
         hint: "Use a scheme and host without a path, such as https://app.example.org, "
           + "https://*.example.org or capacitor://localhost.")
     }
-    if scheme != "http", scheme != "https", let reason = patternProblem(in: entry) {
-      throw Setting.Rejection(reason: "\"\(entry)\" is not a valid origin pattern", hint: reason)
-    }
-  }
-
-  /// Returns a message for each entry that passes `check` but allows no origin.
-  static func warnings(about entries: [String]) -> [String] {
-    entries.compactMap { entry in
-      patternProblem(in: entry).map { "cors-origins: \(entry) is ignored. \($0)" }
-    }
-  }
-
-  private static func patternProblem(in entry: String) -> String? {
-    guard entry != "*", entry.contains("*") else { return nil }
+    guard entry.contains("*") else { return }
     do throws(OriginPattern.Invalid) {
       _ = try OriginPattern(entry)
-      return nil
     } catch {
-      return error.reason
+      throw Setting.Rejection(
+        reason: "\"\(entry)\" is not a valid origin pattern", hint: error.reason)
     }
   }
 

@@ -137,7 +137,7 @@ struct OpenedTier: Sendable {
       throw StartFailure(tier: error)
     }
     guard
-      store.catalog.features[.tiering] != nil || entries.contains(where: { UInt64($0.key) != nil })
+      store.catalog.hasTieredStreams || entries.contains(where: { UInt64($0.key) != nil })
     else { return }
     throw StartFailure(
       reason: "this store keeps records in a bucket, but --tier-url is not set",

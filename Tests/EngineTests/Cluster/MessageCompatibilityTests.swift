@@ -1,4 +1,4 @@
-// Tests compatibility with the peer messages of version 0.1.0, which a cluster exchanges during a rolling upgrade.
+// Tests compatibility with the peer messages of the previous release, which a cluster exchanges during an upgrade.
 import NIOCore
 import Testing
 import Wire
@@ -8,8 +8,7 @@ import Wire
 @testable import EngineServices
 @testable import Storage
 
-/// The bytes were captured between two nodes of commit d647a56. Each message must also re-encode to the same bytes,
-/// because older nodes have to read it.
+/// Each message must also re-encode to the same bytes, because nodes of the previous release have to read it.
 @Suite struct MessageCompatibilityTests {
   /// Decodes hexadecimal digits and ignores whitespace.
   private func message(_ digits: String) throws -> ByteBuffer {
@@ -40,7 +39,7 @@ import Wire
       """
     ),
     ("trim", "01039775 02 02"), ("read", "01039775 03 00 f4ff3f"),
-    ("find a time", "01039775 04 80d0eab6b733"), ("remembered keys", "01039775 06"),
+    ("find a time", "01039775 04 80d0eab6b733"), ("remembered keys", "01039775 06 01 00"),
     (
       "claim a key",
       "01069775 07 076f726465722d30 cad4eba4fbf7bee8ff01 f99d98fcc3e8dc869101 818080808060"
@@ -85,9 +84,9 @@ import Wire
       "00 02 06 d904 01", { reader throws(PeerDecodingError) in try ShardStatus(&reader) },
       { $1.write(into: &$0) })
     try expectSame(
-      "00 02 01 00 06 d904 01 01 00 00 00 01",
+      "00 02 01 00 06 d904 01 01 00 00 00 01 00 01",
       { reader throws(PeerDecodingError) in try ShardStatus.readOpen(&reader) },
-      { $0.writePeer(list: $1) { $0.writePeer(optional: $1) { $1.write(into: &$0) } } })
+      { ShardStatus.writeOpen($1, into: &$0) })
     try expectSame(
       "00 01 076f726465722d30 cad4eba4fbf7bee8ff01 f99d98fcc3e8dc869101 0304 d4b3c5c6a934",
       { reader throws(PeerDecodingError) in try KeyPage(&reader) }, { $1.write(into: &$0) })

@@ -16,13 +16,10 @@ import Wire
         extras: .key("k\(offset)"), offsets: Offset(offset)..<Offset(offset + 1),
         timestamp: Timestamp(milliseconds: 1000))
     }
-    // Rows and blocks overlap, as they do after a checkpoint was repeated.
-    for (offsets, asBlocks) in [
-      (0..<50, false), (40..<400, true), (290..<450, false), (420..<600, true),
-    ] {
+    // Rows and blocks overlap, as they do after a checkpoint was repeated. Up to three keys are stored as rows.
+    for offsets in [0..<3, 2..<400, 290..<293, 399..<402, 402..<450, 420..<423, 421..<600] {
       var change = CheckpointChange()
       change.stamps = stamps[offsets].map { (ShardID(1), $0) }
-      change.allowsKeyBlocks = asBlocks
       try store.commit(change)
     }
     for keysMax in [1, 7, 128, 1000] {
@@ -32,7 +29,7 @@ import Wire
     }
   }
 
-  @Test func `an incomplete schema left by version 0.1.0 is treated as a new store`() throws {
+  @Test func `an incomplete schema is treated as a new store`() throws {
     let directory = TemporaryDirectory()
     let path = "\(directory.path)/checkpoint.db"
     let half = try SQLiteDatabase(path: path)

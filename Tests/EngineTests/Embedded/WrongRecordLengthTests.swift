@@ -82,7 +82,6 @@ import Wire
     let fixture = try StoreFixture.opened()
     let owners = [try fixture.owner(1), try fixture.owner(2)]
     var sent: [UInt64: [String]] = [1: [], 2: []]
-    var mended: [UInt64: Int] = [1: 0, 2: 0]
     for number in 0..<(1 + Int(random.next() % 12)) {
       let owner = owners[Int(random.next() % 2)]
       let shard = owner.shard.rawValue
@@ -90,22 +89,14 @@ import Wire
       let values = (0..<(1 + Int(random.next() % 3))).map { _ in
         "\"\(number)" + String(repeating: "x", count: Int(random.next() % 3) * 70) + "\""
       }
-      let isMended = values.count == 2 && random.next() % 4 > 0
+      let isRepeated = values.count == 2 && random.next() % 4 > 0
       let next = frame(values, owner, fixture)
-      #expect(fixture.append(owner, isMended ? Self.repeated(next) : next) == nil)
+      #expect(fixture.append(owner, isRepeated ? Self.repeated(next) : next) == nil)
       sent[shard]! += values
-      if isMended { mended[shard]! += 2 }
     }
     let crashed = fixture.crashed()
     try crashed.open()
-    for shard in [1, 2] as [UInt64] {
-      let reported = crashed.store.report.mended.filter { $0.shard == ShardID(shard) }
-      let count = reported.reduce(0) {
-        $0 + $1.offsets.upperBound.distance(from: $1.offsets.lowerBound)
-      }
-      #expect(count == mended[shard]!)
-      #expect(crashed.values(shard) == sent[shard]!)
-    }
+    for shard in [1, 2] as [UInt64] { #expect(crashed.values(shard) == sent[shard]!) }
     crashed.makeCheckpoint()
     for opened in [crashed, crashed.crashed()] {
       if opened !== crashed { try opened.open() }

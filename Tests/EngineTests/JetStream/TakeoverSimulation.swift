@@ -82,7 +82,7 @@ final class TakeoverSimulation {
       let isCertain =
         switch error {
         case .full, .fenced, .gone: true
-        case .lost, .device, .damaged: false
+        case .bucket, .lost, .device, .damaged: false
         }
       for (number, _) in pending {
         simulation.outcomes[number] = isCertain ? RecordOutcome.none : .maybe

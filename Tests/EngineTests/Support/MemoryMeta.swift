@@ -6,6 +6,7 @@ import Wire
 final class MemoryMeta: MetaStore {
   /// The planned outcome of a change.
   enum Fate: Sendable {
+    case succeeds
     case fails
     case isUndecided(kept: Bool)
     /// The change is applied when `release` is called.
@@ -72,7 +73,7 @@ final class MemoryMeta: MetaStore {
       return state.fates[bucket]!.removeFirst()
     }
     switch fate {
-    case nil:
+    case nil, .succeeds:
       let result = apply(bucket, key, condition, value)
       executor.execute { reply(result) }
     case .fails: executor.execute { reply(.failure(.failed("planned"))) }

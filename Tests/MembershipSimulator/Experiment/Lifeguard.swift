@@ -4,7 +4,7 @@ import Simulator
 import Wire
 
 /// A combination of enabled mechanisms, which is one row of the result table.
-public enum Arm: String, CaseIterable, Sendable {
+package enum Arm: String, CaseIterable, Sendable {
   case all
   case none
   /// Only the mechanisms that the paper describes.
@@ -105,21 +105,21 @@ struct Measurement: Sendable {
 }
 
 /// The paper's matrix (Dadgar, Phillips, Currey, DSN 2018, §V): stressed members × pause length.
-public struct Lifeguard {
-  public var members = 64
+package struct Lifeguard {
+  package var members = 64
   /// The simulated duration of each run.
-  public var seconds = 90
-  public var seeds = 1
+  package var seconds = 90
+  package var seeds = 1
   var stressed = [1, 4, 16]
   var lengths = [250, 1000, 4000, 16_000]
   /// A stressed member runs for 1, 2, 4… 1,024 ms between pauses. With the shortest times, it is paused again before
   /// its pings are acknowledged.
   private let awakeDoublings = 11
 
-  public init() {}
+  package init() {}
 
   /// - Parameter progress: Called with a summary line after each arm.
-  public func run(_ progress: (String) -> Void) -> LifeguardResult {
+  package func run(_ progress: (String) -> Void) -> LifeguardResult {
     var result = LifeguardResult(self)
     for arm in Arm.allCases {
       for members in stressed {

@@ -1,6 +1,6 @@
 // Formats the results of the Lifeguard experiment as Markdown tables and a plot.
 
-public struct LifeguardResult: Sendable {
+package struct LifeguardResult: Sendable {
   private let members: Int
   private let seconds: Int
   private let seeds: Int
@@ -38,7 +38,7 @@ public struct LifeguardResult: Sendable {
 
   // MARK: Markdown
 
-  public var markdown: String {
+  package var markdown: String {
     var lines = [
       "| mechanisms | healthy: suspected | held for dead by the healthy, by anyone | stressed: "
         + "held for dead | silent machine: first, all know (median, worst), s | killed process: "
@@ -89,7 +89,7 @@ public struct LifeguardResult: Sendable {
   // MARK: Plot
 
   /// Plots suspicions among healthy members (left) and the time until all detect a power loss (right) by pause length.
-  public var svg: String {
+  package var svg: String {
     let arms: [(Arm, String)] = [
       (.noneTimersFirst, "#b3261e"), (.lifeguardTimersFirst, "#c77700"), (.none, "#7b4fb3"),
       (.lifeguard, "#3b7a57"), (.all, "#1f5fbf"),

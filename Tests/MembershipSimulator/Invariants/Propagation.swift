@@ -31,16 +31,16 @@ struct Propagation {
 }
 
 /// Latency samples, in nanoseconds.
-public struct Latencies: Sendable {
-  public private(set) var all: [Int64] = []
+package struct Latencies: Sendable {
+  package private(set) var all: [Int64] = []
 
   mutating func add(_ span: Int64) { all.append(span) }
   static func += (sum: inout Latencies, other: Latencies) { sum.all += other.all }
 
-  public var count: Int { all.count }
-  public var most: Int64 { all.max() ?? 0 }
+  package var count: Int { all.count }
+  package var most: Int64 { all.max() ?? 0 }
   /// - Parameter part: The quantile, such as 0.5 for the median.
-  public func quantile(_ part: Double) -> Int64 {
+  package func quantile(_ part: Double) -> Int64 {
     guard !all.isEmpty else { return 0 }
     return all.sorted()[min(all.count - 1, Int(Double(all.count) * part))]
   }

@@ -1,7 +1,7 @@
 // Deliberate bugs that check whether the simulator detects violations.
 
 /// The state machine has no switches for these. The simulated driver or network makes it appear to have the bug.
-public enum PlantedBug: String, CaseIterable, Codable, Sendable {
+package enum PlantedBug: String, CaseIterable, Codable, Sendable {
   /// A member never receives suspicions about itself, so it never refutes them.
   case neverRefutes
   /// The most recently received claim wins instead of the greatest.

@@ -123,7 +123,7 @@ final class ShortStreamWriter: Client {
     guard isLast else { return }
     // This append arrives while the close is in flight. Its condition fails if the close is rolled back.
     send(Self.record(), to: known, if: AppendCondition(expectedTail: Offset(1000))) { result in
-      guard case .failure(let error) = result, case .closed(let tail) = error.rejection else {
+      guard case .failure(.closed(let tail)) = result else {
         return
       }
       self.learnClosed(known, at: tail)
@@ -176,7 +176,10 @@ final class ShortStreamWriter: Client {
         guard case .failure(let error) = result else {
           return self.violate("an old Stream-Seq is rejected", "\(known.name): \(sequence)")
         }
-        if error.rejection == nil { self.justify(error, known) }
+        switch error {
+        case .streamSequenceStale, .closed: break
+        default: self.justify(error, known)
+        }
       }
     default:
       guard let shard = process!.engine.stream(named: known.name)?.shards[0] else { return }
@@ -207,7 +210,7 @@ final class ShortStreamWriter: Client {
     // `check` decides whether the stream was allowed to expire.
     case .busy, .gone: return
     case .stopping: if model.isStopping { return }
-    case .device, .diskFull, .unavailable: if error.rejection == nil, model.hadFaults { return }
+    case .device, .diskFull, .unavailable: if model.hadFaults { return }
     default: break
     }
     violate("a strict producer's batches and retries are accepted", "\(known.name): \(error)")

@@ -1,7 +1,7 @@
 // Bugs that can be planted between cluster nodes and their stores, to prove that the simulator detects them.
 import Engine
 
-public enum ClusterBug: String, CaseIterable, Codable, Sendable {
+package enum ClusterBug: String, CaseIterable, Codable, Sendable {
   /// Fencing is disabled, so a former owner keeps writing to its shard.
   case twoOwners
   /// A message that may have been appended is retried with a different message ID.

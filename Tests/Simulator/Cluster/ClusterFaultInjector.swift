@@ -149,8 +149,7 @@ final class ClusterFaultInjector {
     guard let process = node.process, process.isServing else { return }
     let some = cluster.nodes.filter { $0 === node || random.oneIn(2) }
     note("\(process.name) is misled")
-    let messages = cluster.tier == nil ? 2 : 3
-    cluster.tell(node, ClusterView(nodes: some.map { ClusterNode(id: $0.id, messages: messages) }))
+    cluster.tell(node, ClusterView(nodes: some.map { ClusterNode(id: $0.id) }))
     after(5..<250) { [self] in cluster.publishViews() }
   }
 

@@ -3,11 +3,11 @@ import Engine
 import NIOCore
 import Wire
 
-public final class ClusterSimulation {
+package final class ClusterSimulation {
   /// The default number of steps during which faults are injected.
-  public static let stepsDefault = 20_000
+  package static let stepsDefault = 20_000
   /// The shorter run length used by unit tests.
-  public static let stepsInTests = 8_000
+  package static let stepsInTests = 8_000
   /// The time within which every operation must complete once faults have stopped.
   /// Simulated consumers reject records and let leases expire, so a backlog alone can take them over 30 seconds.
   private static let recovery = Duration.seconds(60)
@@ -27,7 +27,7 @@ public final class ClusterSimulation {
 
   /// - Parameter bug: A bug to plant, to prove that the simulation detects it.
   /// - Parameter isTiered: Whether the cluster has a bucket, which most streams then use.
-  public init(seed: UInt64, trace: Trace, bug: ClusterBug? = nil, isTiered: Bool = false) {
+  package init(seed: UInt64, trace: Trace, bug: ClusterBug? = nil, isTiered: Bool = false) {
     self.seed = seed
     random = Random(seed: seed)
     world = World(seed: seed, trace: trace)
@@ -56,7 +56,7 @@ public final class ClusterSimulation {
 
   /// Runs clients and faults for about `steps` steps. Then stops the faults, and checks that every operation completes
   /// and that all nodes return the same data.
-  public func run(steps: Int) -> Outcome {
+  package func run(steps: Int) -> Outcome {
     world.note("seed \(seed): \(cluster.settings.nodes) nodes")
     for node in cluster.nodes { cluster.start(node) }
     advance("all nodes start") { self.faultInjector.isCalm }

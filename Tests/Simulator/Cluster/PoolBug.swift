@@ -1,7 +1,7 @@
 // Bugs that each break one fencing rule of pools (docs/decisions/044-pooled-logs.md), planted in the simulated servers.
 import Engine
 
-public enum PoolBug: String, CaseIterable, Codable, Sendable {
+package enum PoolBug: String, CaseIterable, Codable, Sendable {
   /// The condition misses a message that is still being replicated, as NATS does for a wildcard subject.
   case wildcardFence
   /// A purge also removes the newest message of its subject.

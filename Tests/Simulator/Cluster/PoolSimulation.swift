@@ -5,9 +5,9 @@
 import Engine
 import Wire
 
-public final class PoolSimulation {
-  public static let stepsDefault = 8_000
-  public static let relocationStepsDefault = 20_000
+package final class PoolSimulation {
+  package static let stepsDefault = 8_000
+  package static let relocationStepsDefault = 20_000
 
   private let world: World
   private let seed: UInt64
@@ -21,11 +21,11 @@ public final class PoolSimulation {
   private var owners: [PooledShardOwner] = []
   private var counts = Counts()
 
-  public convenience init(seed: UInt64, trace: Trace, bug: PoolBug? = nil) {
+  package convenience init(seed: UInt64, trace: Trace, bug: PoolBug? = nil) {
     self.init(seed, trace, bug, nil, relocates: false)
   }
 
-  public convenience init(relocationsWith seed: UInt64, trace: Trace, bug: RelocationBug? = nil) {
+  package convenience init(relocationsWith seed: UInt64, trace: Trace, bug: RelocationBug? = nil) {
     self.init(seed, trace, nil, bug, relocates: true)
   }
 
@@ -56,7 +56,7 @@ public final class PoolSimulation {
     options.relocationBytesPerSecond = 100_000
   }
 
-  public func run(steps: Int) -> Outcome {
+  package func run(steps: Int) -> Outcome {
     for _ in 0..<3 { startNode(.rough) }
     addShard()
     while world.violation == nil, world.steps < steps { act() }

@@ -234,7 +234,7 @@ final class PooledShardOwner: LogClient {
     shard.world.note("shard \(id), epoch \(epoch): \(error)")
     switch error {
     case .full, .fenced, .gone: shard.rejected.formUnion(pending)
-    case .lost, .device, .damaged: break
+    case .lost, .bucket, .device, .damaged: break
     }
     pending = []
     if error != .full { retire() }

@@ -3,7 +3,7 @@ import Engine
 import NIOCore
 import Wire
 
-public enum RelocationBug: String, CaseIterable, Codable, Sendable {
+package enum RelocationBug: String, CaseIterable, Codable, Sendable {
   /// The marker that commits a relocation is appended without its condition.
   case unfencedRelocation
   /// A retired pool is deleted although shards are still in it.

@@ -126,7 +126,7 @@ final class SimCluster {
       nodes: nodes.filter { other in
         other === node
           || other.process?.isServing ?? false && !other.isConsideredDead && sees(node, other)
-      }.map { ClusterNode(id: $0.id, isDraining: $0.isDraining, messages: tier == nil ? 2 : 3) })
+      }.map { ClusterNode(id: $0.id, isDraining: $0.isDraining) })
   }
 
   /// Nodes probe indirectly through each other, so only a fully isolated node is invisible or sees no others.

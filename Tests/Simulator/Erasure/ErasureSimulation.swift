@@ -4,8 +4,8 @@
 import Engine
 import Wire
 
-public final class ErasureSimulation {
-  public static let stepsDefault = 6_000
+package final class ErasureSimulation {
+  package static let stepsDefault = 6_000
   /// The number of steps within which an operation must complete while no faults are injected.
   private static let stepsToComplete = 200_000
 
@@ -27,7 +27,7 @@ public final class ErasureSimulation {
   private var recordsByObject: [String: Set<Int>] = [:]
 
   /// - Parameter isTiered: Whether the server has a bucket, which the erased stream then usually uses.
-  public init(seed: UInt64, trace: Trace, bug: PlantedBug? = nil, isTiered: Bool = false) {
+  package init(seed: UInt64, trace: Trace, bug: PlantedBug? = nil, isTiered: Bool = false) {
     self.seed = seed
     random = Random(seed: seed)
     world = World(seed: seed, trace: trace)
@@ -45,7 +45,7 @@ public final class ErasureSimulation {
   }
 
   /// Runs clients and faults for about `steps` steps. Then stops the faults, and checks that every erasure completes.
-  public func run(steps: Int) -> Outcome {
+  package func run(steps: Int) -> Outcome {
     world.note("seed \(seed)")
     start()
     workload.createStreams(tier: machine.tier)

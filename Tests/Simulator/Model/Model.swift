@@ -57,7 +57,8 @@ final class Model {
       }
     case .fenced: violate("a single server is never fenced", details)
     case .lost where !hasBucket: violate("there is no server to lose", details)
-    case .lost, .full, .device, .damaged:
+    case .bucket where !hasBucket: violate("there is no bucket to fail", details)
+    case .lost, .bucket, .full, .device, .damaged:
       if !hadFaults { violate("errors occur only after injected faults", details) }
     }
   }
@@ -69,6 +70,9 @@ final class Model {
     case .fenced: justify(LogError.fenced(by: Epoch(0)), of: shard)
     case .diskFull, .device: justify(LogError.full, of: shard)
     case .unavailable: justify(LogError.lost(""), of: shard)
+    case .bucket(let reason): justify(LogError.bucket(reason), of: shard)
+    case .closed, .streamSequenceStale, .epochStartsAboveZero, .storeReplaced:
+      violate("an open stream accepts plain appends", details)
     case .stopping: if !isStopping { violate("only a stopping server reports a shutdown", details) }
     case .sequenceReused, .idempotencyMismatch:
       violate("an identical retry is accepted", details)

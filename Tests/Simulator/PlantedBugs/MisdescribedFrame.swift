@@ -2,9 +2,9 @@
 import NIOCore
 import Wire
 
-public enum MisdescribedFrame {
+package enum MisdescribedFrame {
   /// Returns `frame` with its value lengths replaced, without validation. The frame must be plain and have no annex.
-  public static func make(_ frame: Frame, lengths: [Int]) -> Frame {
+  package static func make(_ frame: Frame, lengths: [Int]) -> Frame {
     precondition(
       frame.flags.contains(.plain) && frame.annex == nil,
       "the frame must be plain and have no annex")
@@ -28,7 +28,7 @@ public enum MisdescribedFrame {
   }
 
   /// Returns the lengths of the frame's values.
-  public static func lengths(of frame: Frame) -> [Int] {
+  package static func lengths(of frame: Frame) -> [Int] {
     var lengths: [Int] = []
     FrameChunk([frame]).forEachRecord(from: frame.baseOffset) { record in
       lengths.append(record.value.count)

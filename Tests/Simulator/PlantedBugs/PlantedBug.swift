@@ -3,7 +3,7 @@ import Engine
 import Wire
 
 /// The Engine has no switches for these bugs. A faulty wrapper around an interface makes it behave as if it had them.
-public enum PlantedBug: String, CaseIterable, Codable, Sendable {
+package enum PlantedBug: String, CaseIterable, Codable, Sendable {
   /// A commit is acknowledged before it is synced.
   case answerBeforeSync
   /// A failed sync is retried, and the success of the retry is trusted.
@@ -87,7 +87,7 @@ public enum PlantedBug: String, CaseIterable, Codable, Sendable {
   case overwriteNotSynced
 
   /// Whether the bug affects only `ErasureSimulation`.
-  public var needsErasure: Bool {
+  package var needsErasure: Bool {
     [.rewriteNotSynced, .rewriteNameNotSynced, .overwriteNotSynced].contains(self)
   }
 

@@ -2,19 +2,19 @@
 import Engine
 import Wire
 
-public final class SimExecutor: Executor {
+package final class SimExecutor: Executor {
   private let held: Held<SimThread>
 
   init(_ thread: SimThread) { held = Held(thread) }
 
   var thread: SimThread { held.value }
 
-  public var isCurrent: Bool { thread.world.current === thread }
+  package var isCurrent: Bool { thread.world.current === thread }
 
-  public func execute(_ job: @escaping @Sendable () -> Void) { thread.queue(job) }
+  package func execute(_ job: @escaping @Sendable () -> Void) { thread.queue(job) }
 
   @discardableResult
-  public func schedule(
+  package func schedule(
     after delay: Duration, _ job: @escaping @Sendable () -> Void
   ) -> ScheduledJob {
     let (seconds, attoseconds) = delay.components
@@ -26,7 +26,7 @@ public final class SimExecutor: Executor {
 }
 
 /// Virtual time, with a wall clock that may be wrong and may jump.
-public final class SimTime: TimeSource {
+package final class SimTime: TimeSource {
   private final class State {
     let world: World
     var skewMilliseconds: Int64 = 0
@@ -41,13 +41,13 @@ public final class SimTime: TimeSource {
 
   init(_ world: World) { state = Held(State(world)) }
 
-  public var now: Timestamp {
+  package var now: Timestamp {
     let state = state.value
     return Timestamp(
       milliseconds: Self.start + state.world.nanoseconds / 1_000_000 + state.skewMilliseconds)
   }
 
-  public var monotonic: Duration { .nanoseconds(state.value.world.nanoseconds) }
+  package var monotonic: Duration { .nanoseconds(state.value.world.nanoseconds) }
 
   /// A time in milliseconds that advances at least as much as the wall clock between any two moments.
   var age: Int64 { state.value.world.nanoseconds / 1_000_000 + state.value.jumpedForward }

@@ -1,18 +1,18 @@
 // The event log of a simulation. It hashes all lines and keeps the latest ones, or all of them on request.
 
-public final class Trace {
+package final class Trace {
   /// The hash of all lines so far.
-  public private(set) var hash: UInt64 = 0xcbf2_9ce4_8422_2325
-  public private(set) var lineCount = 0
+  package private(set) var hash: UInt64 = 0xcbf2_9ce4_8422_2325
+  package private(set) var lineCount = 0
   /// All lines, if `keepsText` is set.
-  public private(set) var text: [UInt8] = []
+  package private(set) var text: [UInt8] = []
   private let keepsText: Bool
   private let echoes: Bool
   private var recent: [String] = []
   private let recentMax = 40
 
   /// - Parameter echoes: Whether to print each line immediately.
-  public init(keepsText: Bool = false, echoes: Bool = false) {
+  package init(keepsText: Bool = false, echoes: Bool = false) {
     self.keepsText = keepsText
     self.echoes = echoes
   }
@@ -37,5 +37,5 @@ public final class Trace {
     hash ^= hash >> 29
   }
 
-  public var lastLines: [String] { Array(recent.suffix(recentMax)) }
+  package var lastLines: [String] { Array(recent.suffix(recentMax)) }
 }

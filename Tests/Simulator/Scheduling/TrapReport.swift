@@ -8,13 +8,13 @@ import Synchronization
 #endif
 
 /// A ring buffer of the latest trace lines that is safe to read from a signal handler.
-public enum TrapReport {
+package enum TrapReport {
   private static let bytesMax = 16_384
   private static let address = Atomic<UInt>(0)
   private static let end = Atomic<Int>(0)
 
   /// Installs handlers that print the buffered lines and then raise the signal again.
-  public static func install() {
+  package static func install() {
     guard address.load(ordering: .relaxed) == 0 else { return }
     let memory = UnsafeMutableRawPointer.allocate(byteCount: bytesMax, alignment: 8)
     memory.initializeMemory(as: UInt8.self, repeating: 10, count: bytesMax)
@@ -29,7 +29,7 @@ public enum TrapReport {
   }
 
   /// Appends `line` to the buffer, overwriting the oldest bytes.
-  public static func note(_ line: String) {
+  package static func note(_ line: String) {
     guard let memory = UnsafeMutableRawPointer(bitPattern: address.load(ordering: .acquiring))
     else { return }
     var position = end.load(ordering: .relaxed)

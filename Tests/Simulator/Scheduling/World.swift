@@ -127,9 +127,9 @@ final class World {
 }
 
 /// A violated invariant.
-public struct Violation: Sendable, CustomStringConvertible {
-  public var invariant: String
-  public var detail: String
-  public var step: Int
-  public var description: String { "\(invariant) (step \(step)): \(detail)" }
+package struct Violation: Sendable, CustomStringConvertible {
+  package var invariant: String
+  package var detail: String
+  package var step: Int
+  package var description: String { "\(invariant) (step \(step)): \(detail)" }
 }

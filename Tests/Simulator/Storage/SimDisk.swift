@@ -3,12 +3,12 @@ import Engine
 import NIOCore
 import Wire
 
-public final class SimDisk: Disk {
+package final class SimDisk: Disk {
   private let state: Held<DiskState>
 
   init(_ state: DiskState) { self.state = Held(state) }
 
-  public func open(_ path: String, create: Bool) throws(DiskError) -> any DiskFile {
+  package func open(_ path: String, create: Bool) throws(DiskError) -> any DiskFile {
     let state = state.value
     try state.begin("open", path, faults: state.faultRates.nameFaults)
     if let file = state.medium.file(at: path) { return SimFile(file, path: path, state) }
@@ -21,33 +21,33 @@ public final class SimDisk: Disk {
     return SimFile(state.medium.createFile(path), path: path, state)
   }
 
-  public func exists(_ path: String) throws(DiskError) -> Bool {
+  package func exists(_ path: String) throws(DiskError) -> Bool {
     let state = state.value
     try state.begin("exists", path, faults: state.faultRates.readFaults)
     return state.medium.names[path] != nil
   }
 
-  public func list(_ directory: String) throws(DiskError) -> [String] {
+  package func list(_ directory: String) throws(DiskError) -> [String] {
     let state = state.value
     try state.begin("list", directory, faults: state.faultRates.readFaults)
     return state.medium.list(directory)
   }
 
-  public func createDirectory(_ path: String) throws(DiskError) {
+  package func createDirectory(_ path: String) throws(DiskError) {
     let state = state.value
     try state.begin("mkdir", path, faults: state.faultRates.nameFaults)
     state.note("mkdir \(path)")
     state.medium.createDirectory(path)
   }
 
-  public func remove(_ path: String) throws(DiskError) {
+  package func remove(_ path: String) throws(DiskError) {
     let state = state.value
     try state.begin("remove", path, faults: state.faultRates.nameFaults)
     state.note("remove \(path)")
     state.medium.remove(path)
   }
 
-  public func rename(_ from: String, to: String) throws(DiskError) {
+  package func rename(_ from: String, to: String) throws(DiskError) {
     let state = state.value
     try state.begin("rename", from, faults: state.faultRates.nameFaults)
     guard state.medium.names[from] != nil else {
@@ -57,7 +57,7 @@ public final class SimDisk: Disk {
     state.medium.rename(from, to: to)
   }
 
-  public func syncDirectory(_ path: String) throws(DiskError) {
+  package func syncDirectory(_ path: String) throws(DiskError) {
     let state = state.value
     try state.begin("syncdir", path, faults: state.faultRates.syncFaults)
     guard state.medium.isDirectory(path) else {
@@ -67,13 +67,13 @@ public final class SimDisk: Disk {
     state.medium.syncNames(in: path)
   }
 
-  public func witness() throws(DiskError) -> any SyncBarrier {
+  package func witness() throws(DiskError) -> any SyncBarrier {
     let state = state.value
     try state.begin("witness", "", faults: state.faultRates.nameFaults)
     return SimSyncBarrier(state)
   }
 
-  public func freeBytes() throws(DiskError) -> Int {
+  package func freeBytes() throws(DiskError) -> Int {
     let state = state.value
     try state.begin("statfs", "", faults: 0)
     return state.freeBytes
@@ -213,7 +213,7 @@ final class SimFile: DiskFile {
     return handle
   }
 
-  public func read(
+  package func read(
     at position: Int, count: Int, into buffer: inout ByteBuffer
   ) throws(DiskError) -> Int {
     let handle = handle
@@ -229,7 +229,7 @@ final class SimFile: DiskFile {
     return end - position
   }
 
-  public func write(_ buffers: [ByteBuffer], at position: Int) throws(DiskError) {
+  package func write(_ buffers: [ByteBuffer], at position: Int) throws(DiskError) {
     let handle = handle
     let disk = handle.disk
     let total = buffers.reduce(0) { $0 + $1.readableBytes }
@@ -262,7 +262,7 @@ final class SimFile: DiskFile {
       "write \(handle.path) \(start)..<\(position) crc \(String(checksum, radix: 16))")
   }
 
-  public func sync() throws(DiskError) {
+  package func sync() throws(DiskError) {
     let handle = handle
     let disk = handle.disk
     do {
@@ -292,19 +292,19 @@ final class SimFile: DiskFile {
     return handle.failuresReported < handle.file.failures
   }
 
-  public func size() throws(DiskError) -> Int {
+  package func size() throws(DiskError) -> Int {
     try handle.disk.begin("size", handle.path, faults: 0)
     return handle.file.cached.count
   }
 
-  public func truncate(to size: Int) throws(DiskError) {
+  package func truncate(to size: Int) throws(DiskError) {
     let handle = handle
     try handle.disk.begin("truncate", handle.path, faults: handle.disk.faultRates.writeFaults)
     handle.disk.note("truncate \(handle.path) to \(size)")
     handle.disk.medium.truncate(handle.file, to: size)
   }
 
-  public func prewrite(to size: Int) throws(DiskError) {
+  package func prewrite(to size: Int) throws(DiskError) {
     let handle = handle
     let disk = handle.disk
     try disk.begin("prewrite", handle.path, faults: disk.faultRates.writeFaults)
@@ -317,7 +317,7 @@ final class SimFile: DiskFile {
     disk.medium.truncate(handle.file, to: size)
   }
 
-  public func close() {
+  package func close() {
     let handle = handle
     handle.isClosed = true
     let disk = handle.disk

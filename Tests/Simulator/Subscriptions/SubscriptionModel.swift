@@ -88,6 +88,7 @@ final class SubscriptionModel {
 
   func justify(_ end: ConsumerEnd) {
     switch end {
+    case .closed: violate("a consumer of an open stream keeps running", "\(end)")
     case .deleted: justify(SubscriptionError.notFound)
     case .streamReplaced: justify(SubscriptionError.streamReplaced)
     case .stopping: justify(SubscriptionError.stopping)
@@ -102,7 +103,7 @@ final class SubscriptionModel {
     case .streamReplaced: if stream.mayBeDeleted { return }
     case .stopping: if model.isStopping { return }
     case .busy: return
-    case .diskFull, .storage: if model.hadFaults { return }
+    case .diskFull, .storage, .bucket: if model.hadFaults { return }
     case .tooManyConsumers, .wrongDelivery, .fenced, .badPlace: break
     }
     violate("errors occur only after injected faults", "\(error)")

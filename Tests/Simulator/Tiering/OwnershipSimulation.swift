@@ -3,8 +3,8 @@ import BucketControl
 import Engine
 import Wire
 
-public final class OwnershipSimulation {
-  public static let stepsDefault = 20_000
+package final class OwnershipSimulation {
+  package static let stepsDefault = 20_000
 
   private let world: World
   private let seed: UInt64
@@ -17,7 +17,7 @@ public final class OwnershipSimulation {
   private var counts = Counts()
   private let model: OwnershipModel
 
-  public init(seed: UInt64, trace: Trace, bug: OwnershipBug? = nil) {
+  package init(seed: UInt64, trace: Trace, bug: OwnershipBug? = nil) {
     self.seed = seed
     self.bug = bug
     random = Random(seed: seed)
@@ -28,7 +28,7 @@ public final class OwnershipSimulation {
     model = OwnershipModel(world)
   }
 
-  public func run(steps: Int) -> Outcome {
+  package func run(steps: Int) -> Outcome {
     start(add(MetaRows()), .serve)
     pass(.seconds(1))
     while world.violation == nil, world.steps < steps {

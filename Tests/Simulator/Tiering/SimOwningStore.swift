@@ -5,7 +5,7 @@ import Logging
 import NIOCore
 import Wire
 
-public enum OwnershipBug: String, CaseIterable, Sendable, Codable {
+package enum OwnershipBug: String, CaseIterable, Sendable, Codable {
   case fenceNotStored, claimNotStored
 }
 

@@ -7,8 +7,8 @@ struct StatusCommand: ClientCommand {
     commandName: "status", abstract: "Summarize a server's health, streams and subscriptions.",
     discussion: """
       The totals cover the resources that your token can access. The command exits with 1 if the \
-      server cannot accept appends. Other problems, such as failing subscriptions, are listed but do \
-      not change the exit code. For the nodes of a cluster, see `millrace cluster status`.
+      server cannot accept appends. Other problems, such as failing subscriptions, are listed but \
+      do not change the exit code. For the nodes of a cluster, see `millrace cluster status`.
 
       \(ExitCodes.help)
       """, aliases: ["info"])

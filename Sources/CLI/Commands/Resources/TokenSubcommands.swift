@@ -116,7 +116,7 @@ enum TokenExpiry {
 
 extension ClientCommands {
   /// Creates a token over HTTP and prints its secret.
-  public static func createToken(
+  package static func createToken(
     _ name: String, scopes: [String], expireAfter: String?, at serverOptions: ServerOptions
   ) throws {
     try createToken(name, scopes: scopes, expireAfter: expireAfter, json: false, at: serverOptions)

@@ -1,9 +1,9 @@
 // Parses the durations, sizes and stream positions that flags accept, and converts them to the API's forms.
 import Wire
 
-public enum DurationArgument {
+package enum DurationArgument {
   /// Accepts the API's units, weeks (`1w`) and sums (`1h30m`).
-  public static func parse(_ text: String) -> Duration? {
+  package static func parse(_ text: String) -> Duration? {
     var rest = text[...]
     var total: Int64 = 0
     repeat {

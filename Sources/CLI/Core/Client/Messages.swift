@@ -2,13 +2,13 @@
 import ArgumentParser
 import Glibc
 
-public enum Messages {
+package enum Messages {
   package static func notice(_ text: String) { line("millrace: \(text)") }
 
-  public static func warning(_ text: String) { line("warning: \(text)") }
+  package static func warning(_ text: String) { line("warning: \(text)") }
 
   /// Warns about each flag that was given but has no effect.
-  public static func ignored(_ flags: KeyValuePairs<String, Bool>, because reason: String) {
+  package static func ignored(_ flags: KeyValuePairs<String, Bool>, because reason: String) {
     for (flag, isGiven) in flags where isGiven { warning("\(flag) is ignored, because \(reason)") }
   }
 

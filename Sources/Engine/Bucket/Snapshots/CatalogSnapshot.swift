@@ -66,6 +66,7 @@ struct CatalogSnapshot: Sendable {
     for bucket in CatalogContents.buckets.filter({ !last.contains($0) }) + last {
       entries[bucket] = try meta.list(bucket)
     }
+    entries[ShardIDBlock.bucket] = StoreLayout.Flag.removed(from: entries[ShardIDBlock.bucket])
     return entries
   }
 

@@ -44,10 +44,8 @@ package struct RestorePlan {
     async throws
   {
     self.choice = choice
-    seed.entries = choice.snapshot.entries
+    seed.entries = try Migrations.apply(to: choice.snapshot.entries)
     seed.entries[CatalogSnapshot.erasureKeysBucket] = nil
-    // This rejects the features of later releases, whose members would be lost below.
-    _ = try CatalogContents.load { name throws(MetaError) in choice.snapshot.entries[name] ?? [] }
     try await restoreShards(from: bucket, includesDeleted: includesDeleted)
     try rewrite(StoredStream.self) { $0.restore(stream: &$1) }
     try rewrite(StoredSubscription.self) { $0.restore(subscription: &$1) }
@@ -139,7 +137,6 @@ package struct RestorePlan {
       }
     }
     let erasures = try Self.takeErasures(of: Set(orphans.keys), from: &tiers)
-    let mayHavePlaceholders = records(in: ShardIDBlock.bucket)[Feature.erasure.key] != nil
     for (id, objects) in orphans {
       let entry = tiers["\(id)"].flatMap { TierEntry.decode($0.value) }
       guard entry != nil || objects.contains(where: { $0.store == choice.identity.id }) else {
@@ -149,7 +146,7 @@ package struct RestorePlan {
         name: "\(ErasureReplay.recoveredPrefix)\(entry?.stream.prefix(64) ?? "shard")-\(id)",
         spec: StreamSpec(retention: Retention(age: nil, bytes: nil)),
         createdAt: choice.snapshot.time, shards: [id])
-      stream.erasures = erasures[id] ?? (mayHavePlaceholders ? StreamErasures() : nil)
+      stream.erasures = erasures[id]
       seed.entries[StoredStream.bucket, default: []].append(
         MetaRecord(key: stream.name, value: stream.encoded, revision: Revision(1)))
     }
@@ -302,12 +299,6 @@ package struct RestorePlan {
     if let last = shards.map(\.id.rawValue).max(), last >= next ?? 0 {
       set(ShardIDBlock.key, Array(String(last + 1).utf8))
     }
-    if shards.contains(where: \.isClosed) { set(Feature.lifecycle.key, Feature.markerValue) }
-    if shards.contains(where: { $0.entry != nil }) { set(Feature.tiering.key, Feature.markerValue) }
-    if streams.values.contains(where: { $0.document.erasures != nil }) {
-      set(Feature.erasure.key, Feature.markerValue)
-    }
-    for feature in Feature.ofNATS { counters[feature.key] = nil }
-    seed.entries[ShardIDBlock.bucket] = Array(counters.values)
+    seed.entries[ShardIDBlock.bucket] = StoreLayout.Flag.removed(from: Array(counters.values))
   }
 }

@@ -186,9 +186,7 @@ extension Engine {
   var maintainsBucket: Bool {
     guard let cluster = services.cluster else { return true }
     let owners = cluster.ownerNodes
-    let first = cluster.lastView?.nodes.first {
-      owners.contains($0.id) && $0.features.contains(Feature.tiering.rawValue)
-    }
+    let first = cluster.lastView?.nodes.first { owners.contains($0.id) && $0.hasBucket }
     return first?.id == cluster.node
   }
 }

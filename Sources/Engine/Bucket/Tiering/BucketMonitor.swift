@@ -63,7 +63,7 @@ final class BucketMonitor: Sendable {
     }
   }
 
-  /// This also gives a restored store its own marker, and a takeover by version 0.3.0 its fences.
+  /// This also gives a restored store its own marker, and adds missing fences.
   private func repair() async throws {
     let identity = identification.current
     let fences = try await fence.check()

@@ -172,7 +172,7 @@ package final class FormerUploads: Sendable {
   {
     var row = row
     guard let last = objects.max(by: { $0.end < $1.end }), let firstEnd = objects.map(\.end).min(),
-      !engine.mayBeOutdated(stream: row.stream), engine.catalog.features.refusal == nil
+      !engine.mayBeOutdated(stream: row.stream), engine.catalog.layout.refusal == nil
     else { return row }
     // A deletion can be the expiry of a stream whose settings were changed after the backup.
     if live == nil, row.accounted < last.end { return row }

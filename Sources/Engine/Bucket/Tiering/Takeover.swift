@@ -87,7 +87,7 @@ final class Takeover: Sendable {
     guard !context.isStopped else { return nil }
     let number = fences.number(of: identity) ?? fences.nextNumber
     try await fences.add(formers, by: identity, number: number, to: objects)
-    // This tells an idle store of its fence, and also stops version 0.3.0, which reads no fences.
+    // This tells an idle store of its fence.
     for store in formers {
       try await objects.write(StoreClaim.revoked.text, to: ClaimKeeper.name(of: store))
     }

@@ -2,14 +2,14 @@
 import Wire
 
 extension Engine {
-  public enum TokenOutcome: Sendable {
+  package enum TokenOutcome: Sendable {
     case created(Token)
     case exists(Token)
   }
 
   /// Creates the token, or checks that the existing one matches the fields that are set.
   /// - Parameter hash: The hash of the secret, which is used only if the token is created.
-  public func ensureToken(
+  package func ensureToken(
     _ name: String, _ fields: TokenFields, createOnly: Bool, hash: [UInt8],
     on executor: any Executor,
     reply: @escaping @Sendable (Result<TokenOutcome, CatalogError>) -> Void
@@ -34,7 +34,7 @@ extension Engine {
       })
   }
 
-  public func changeToken(
+  package func changeToken(
     _ name: String, _ fields: TokenFields, ifRevision: Revision?, on executor: any Executor,
     reply: @escaping @Sendable (Result<Token, CatalogError>) -> Void
   ) {
@@ -42,7 +42,7 @@ extension Engine {
   }
 
   /// Gives the token a new secret with this hash. The previous secret stays valid for `expireAfter`.
-  public func rotateToken(
+  package func rotateToken(
     _ name: String, hash: [UInt8], expireAfter: Duration, ifRevision: Revision?,
     on executor: any Executor, reply: @escaping @Sendable (Result<Token, CatalogError>) -> Void
   ) {
@@ -66,7 +66,7 @@ extension Engine {
   }
 
   /// - Parameter force: Whether to delete the last admin token. Deleting all tokens disables authentication.
-  public func deleteToken(
+  package func deleteToken(
     _ name: String, ifRevision: Revision?, force: Bool, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
   ) {
@@ -78,7 +78,7 @@ extension Engine {
   }
 
   /// Adds a token that was created offline. Adding the same seed again succeeds.
-  public func adopt(
+  package func adopt(
     _ seed: TokenSeed, on executor: any Executor,
     reply: @escaping @Sendable (CatalogError?) -> Void
   ) {

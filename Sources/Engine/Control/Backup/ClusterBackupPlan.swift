@@ -5,8 +5,7 @@ extension BackupPlan {
   package init(ofCluster documents: [String: [MetaRecord]]) throws {
     let contents = try CatalogContents.load { documents[$0] ?? [] }
     self.init(catalog: documents)
-    // Pools are a property of the NATS streams, which the archive does not preserve.
-    catalog[Feature.bucket]?.removeAll { Feature.ofNATS.map(\.key).contains($0.key) }
+    catalog[ShardIDBlock.bucket] = StoreLayout.Flag.removed(from: catalog[ShardIDBlock.bucket])
     // No file has this creation time, so a server detects the restore even after `tar x`.
     catalog[RestoreSigns.bucket] = [
       MetaRecord(key: RestoreSigns.catalogFileKey, value: Array("-1".utf8), revision: Revision(1))
@@ -30,9 +29,8 @@ extension BackupPlan {
     switch name {
     case .shard(let stream, let index): "shard \(index) of stream \(stream)"
     case .journal(let subscription): "the journal of subscription \(subscription)"
-    case .checkpoints(let connector):
-      name.query.map { "the journal of \($0.kind.rawValue) \($0.name)" }
-        ?? "the journal of connector \(connector)"
+    case .checkpoints(let connector): "the journal of connector \(connector)"
+    case .query(let kind, let name): "the journal of \(kind.rawValue) \(name)"
     case .log(let connector): "the log of connector \(connector)"
     }
   }

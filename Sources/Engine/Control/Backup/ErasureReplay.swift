@@ -96,7 +96,7 @@ package struct ErasureReplay: Sendable {
     try await target.list(missing.filter { !skipped.contains($0.key) })
   }
 
-  /// A backup of an earlier release has no list ID, so a stream that both have is proof too.
+  /// A backup may have no list ID, so a stream that both have is proof too.
   private static func checkOrigin(of list: ExportedErasures, _ target: some ErasureTarget)
     async throws
   {

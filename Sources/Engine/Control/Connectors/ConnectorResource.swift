@@ -2,20 +2,20 @@
 import Wire
 
 /// The requested configuration of a connector, before its stream names are resolved.
-public struct ConnectorDraft: Sendable {
+package struct ConnectorDraft: Sendable {
   /// Each stream's name, with the request field to report in errors, such as `streams.0.stream`.
-  public var streams: [(field: String, name: String)]
-  public var settings: JSONValue
+  package var streams: [(field: String, name: String)]
+  package var settings: JSONValue
   /// Applies only to a new connector.
   package var createdBy: String?
-  public init(streams: [(field: String, name: String)], settings: JSONValue) {
+  package init(streams: [(field: String, name: String)], settings: JSONValue) {
     self.streams = streams
     self.settings = settings
   }
 }
 
 extension Engine {
-  public enum ConnectorOutcome: Sendable {
+  package enum ConnectorOutcome: Sendable {
     case created(Connector)
     case exists(Connector)
   }
@@ -24,7 +24,7 @@ extension Engine {
   /// - Parameters:
   ///   - createOnly: Whether an existing connector fails with `.alreadyExists` instead of being compared.
   ///   - differences: Returns the names of the requested fields that differ from the existing connector.
-  public func ensureConnector(
+  package func ensureConnector(
     _ name: String, createOnly: Bool,
     differences: @escaping @Sendable (Connector) throws(CatalogError) -> [String],
     draft: @escaping @Sendable () throws(CatalogError) -> ConnectorDraft,
@@ -51,7 +51,7 @@ extension Engine {
   /// Replaces the connector's settings and streams with the result of `edit`. A stream that it already uses keeps its
   /// incarnation, even if it has been deleted. Newly named streams must exist.
   /// - Parameter incarnation: If set, a connector with another incarnation fails with `.notFound`.
-  public func changeConnector(
+  package func changeConnector(
     _ name: String, incarnation: UInt64?, ifRevision: Revision?,
     edit: @escaping @Sendable (Connector) throws(CatalogError) -> ConnectorDraft,
     on executor: any Executor,
@@ -73,7 +73,7 @@ extension Engine {
   }
 
   /// Deletes the connector with its checkpoints and log, but not the streams that it uses.
-  public func deleteConnector(
+  package func deleteConnector(
     _ name: String, ifRevision: Revision?, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
   ) {

@@ -5,6 +5,8 @@ import Wire
 /// The contents of the bucket `erasure-sweeps` (docs/dev/formats.md).
 package struct PendingSweeps: Sendable {
   package static let bucket = "erasure-sweeps"
+  /// The value of each origin's entry.
+  package static let value = Array("1".utf8)
   /// The entry exists while a sweep waits.
   package static let obstacleKey = "obstacle"
 
@@ -143,7 +145,7 @@ extension Engine {
   package func requestSweep(for origin: ErasureOrigin) async -> CatalogError? {
     let stored: Result<Revision, MetaError> = await awaitReply {
       meta.put(
-        PendingSweeps.bucket, PendingSweeps.key(of: origin), Feature.markerValue, if: .always,
+        PendingSweeps.bucket, PendingSweeps.key(of: origin), PendingSweeps.value, if: .always,
         on: lanes[0], reply: $0)
     }
     deletionSweeper.wake()

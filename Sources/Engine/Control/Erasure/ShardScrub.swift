@@ -20,20 +20,9 @@ struct ShardScrub: Sendable {
     shard.executor.execute {
       scrub(through: target) { outcome in
         guard case .waiting(let failure) = outcome else { return reply(Progress(through: target)) }
-        guard let earlier = lastTrimmedErasure else { return reply(Progress(failure: failure)) }
-        scrub(through: earlier) {
-          reply(Progress(through: $0.isDone ? earlier : 0, failure: failure))
-        }
+        reply(Progress(failure: failure))
       }
     }
-  }
-
-  /// In a cluster each erasure waits for retention, so the earlier ones must be able to finish before the target.
-  private var lastTrimmedErasure: UInt64? {
-    guard let start = (engine.services.log.base as? any PurgingStore)?.retainedFrom(shard.id),
-      let id = erasures.pending.prefix(while: { $0.ends[shard.index] <= start }).last?.summary.id
-    else { return nil }
-    return id < target && id > erasures.scrubbed[shard.index] ? id : nil
   }
 
   private func scrub(through id: UInt64, reply: @escaping @Sendable (ScrubOutcome) -> Void) {

@@ -7,7 +7,7 @@ import Glibc
 import NIOCore
 import Wire
 
-public final class StoreInspector {
+package final class StoreInspector {
   let disk: PosixDisk
   private let directory: String
   private let copies: DatabaseCopies
@@ -15,9 +15,9 @@ public final class StoreInspector {
   private let options = StoreOptions(salt: 0)
 
   /// The server that holds the directory's lock, if any.
-  public var server: PosixDisk.Holder? { disk.server }
+  package var server: PosixDisk.Holder? { disk.server }
 
-  public init(_ directory: String) throws(InspectionFailure) {
+  package init(_ directory: String) throws(InspectionFailure) {
     self.directory = directory
     do {
       disk = try PosixDisk(directory, access: .readOnly)
@@ -34,6 +34,32 @@ public final class StoreInspector {
       throw InspectionFailure(description: "\(directory): \(error)")
     }
     copies = try DatabaseCopies(of: disk)
+    try checkFormat()
+  }
+
+  /// A catalog that cannot be read passes this check, and is reported as a finding later.
+  private func checkFormat() throws(InspectionFailure) {
+    let isOutdated: Bool
+    do {
+      isOutdated = try !migrations().isEmpty
+    } catch {
+      guard case .newerFormat = error else { return }
+      throw InspectionFailure(description: "\(directory): \(error)")
+    }
+    guard isOutdated, server != nil else { return }
+    throw InspectionFailure(
+      description: "\(directory) has an earlier format and is in use. Stop its server, or run this "
+        + "command with the server's version of Millrace")
+  }
+
+  private func migrations() throws(CatalogLoadError) -> Migrations {
+    let counters: [MetaRecord]
+    do { counters = try list(StoreFormat.bucket) } catch { throw .store(error) }
+    return try Migrations(counters: counters)
+  }
+
+  private func list(_ bucket: String) throws(MetaError) -> [MetaRecord] {
+    try SQLiteMeta.list(bucket, at: try databasePath(DatabaseCopies.catalog))
   }
 
   private static func failure(_ directory: String, _ error: DiskError) -> InspectionFailure {
@@ -43,12 +69,12 @@ public final class StoreInspector {
 
   // MARK: Summary
 
-  public func inspect() -> StoreInspection {
+  package func inspect() -> StoreInspection {
     var inspection = StoreInspection()
     inspection.server = server
     let catalog = loadCatalog(&inspection.findings)
     inspection.shardNames = catalog?.shardNames ?? [:]
-    inspection.features = catalog?.features.keys.map(\.rawValue).sorted() ?? []
+    inspection.format = catalog.flatMap { $0.format?.version ?? (try? migrations().from) }
     inspection.tiers = loadTiers(catalog, &inspection.findings)
     let lanes = loadLanes(catalog, &inspection.findings)
     var shards: [ShardID: StoreInspection.Shard] = [:]
@@ -140,13 +166,12 @@ public final class StoreInspector {
 
   func loadCatalog(_ findings: inout [StoreFinding]) -> CatalogContents? {
     do throws(CatalogLoadError) {
-      return try CatalogContents.load { bucket throws(MetaError) in
-        try SQLiteMeta.list(bucket, at: try databasePath(DatabaseCopies.catalog))
-      }
+      return try migrations().loadCatalog(list)
     } catch {
       switch error {
       case .store(let error):
         findings.append(.damage(DatabaseCopies.catalog, "the database cannot be read: \(error)"))
+      case .newerFormat: findings.append(.damage(DatabaseCopies.catalog, "\(error)"))
       case .document(let key, let reason):
         findings.append(.damage(DatabaseCopies.catalog, "entry \(key): \(reason)"))
       }
@@ -161,10 +186,15 @@ public final class StoreInspector {
     var opening = StoreRecovery(
       options: options, disk: disk, time: FrozenTime(), liveShards: nil)
     var lanes: [RecoveredLane] = []
+    // Without a readable catalog, the copies may have any format.
+    let migrations = try? (try? migrations()) ?? Migrations(counters: [])
     do throws(StoreOpenError) {
       let inspected = try opening.inspect(readsLogs: server == nil) { number throws(MetaError) in
-        try SQLiteCheckpoint(
-          path: try databasePath(DatabaseCopies.checkpoint(number)), readOnly: true)
+        let path = try databasePath(DatabaseCopies.checkpoint(number))
+        guard server == nil, let migrations else {
+          return try SQLiteCheckpoint(path: path, readOnly: true)
+        }
+        return try migrations.openCheckpoint(at: path)
       }
       for (number, result) in inspected {
         switch result {
@@ -176,9 +206,6 @@ public final class StoreInspector {
       }
     } catch {
       findings.append(Self.finding(error, lane: nil))
-    }
-    if let note = StoreFinding.note(LaneFiles.root, mended: opening.report.mended) {
-      findings.append(note)
     }
     return lanes
   }

@@ -3,7 +3,7 @@ import Wire
 
 extension StoreInspector {
   /// - Parameter progress: Called repeatedly with the segment bytes read so far and their total.
-  public func verify(progress: (_ done: Int, _ total: Int) -> Void) -> StoreVerification {
+  package func verify(progress: (_ done: Int, _ total: Int) -> Void) -> StoreVerification {
     var verification = StoreVerification()
     verification.server = server
     let catalog = loadCatalog(&verification.findings)
@@ -19,13 +19,12 @@ extension StoreInspector {
     let total = shards.reduce(0) { $0 + $1.segments.reduce(0) { $0 + $1.bytes } }
     var done = 0
     var missing: [SegmentCheckpoint] = []
-    var mended: [RecordLoss] = []
     progress(0, total)
     for shard in shards {
       verification.logFrames += shard.recent.count
       for segment in shard.segments {
         let before = done
-        check(segment, earliest: shard.earliest, &verification, &missing, &mended) { bytes in
+        check(segment, earliest: shard.earliest, &verification, &missing) { bytes in
           done += bytes
           progress(done, total)
         }
@@ -35,9 +34,6 @@ extension StoreInspector {
     }
     progress(total, total)
     verification.findings += confirmed(missing)
-    if let note = StoreFinding.note(SegmentFiles.root, mended: mended) {
-      verification.findings.append(note)
-    }
     return verification
   }
 
@@ -88,7 +84,7 @@ extension StoreInspector {
 
   private func check(
     _ segment: SegmentCheckpoint, earliest: Offset, _ verification: inout StoreVerification,
-    _ missing: inout [SegmentCheckpoint], _ mended: inout [RecordLoss],
+    _ missing: inout [SegmentCheckpoint],
     _ progress: (Int) -> Void
   ) {
     let path = SegmentFiles.records(segment.shard, segment.baseOffset)
@@ -101,7 +97,6 @@ extension StoreInspector {
       verification.frames += check.frames
       verification.records += check.records
       verification.bytes += segment.bytes
-      mended += check.mended
       for damage in check.damages {
         if !damage.lost.isEmpty, damage.lost.upperBound <= earliest {
           verification.findings.append(

@@ -7,7 +7,7 @@ extension Engine {
   /// call when nothing was lost.
   /// - Parameter random: decides how many shard IDs are skipped. Shard IDs are also incarnations, and the lost ones are
   ///   not known, even those from an earlier restore of the same backup.
-  public func recordRestore(
+  package func recordRestore(
     random: UInt32, on executor: any Executor,
     reply: @escaping @Sendable (CatalogError?) -> Void
   ) {

@@ -6,23 +6,23 @@ import NIOCore
 import Synchronization
 import Wire
 
-public struct MigrationOptions: Sendable {
+package struct MigrationOptions: Sendable {
   /// The number of shards that are copied concurrently. Each has one message in flight.
-  public var shardsAtOnce = 8
+  var shardsAtOnce = 8
   /// The target size of a message. It can be large, because latency does not matter.
-  public var messageBytes = 1 << 20
+  package var messageBytes = 1 << 20
   /// The limit per shard on bytes that have been read but are not yet durable in the target.
-  public var queuedBytesMax = 3 << 20
+  package var queuedBytesMax = 3 << 20
   /// Verification compares one sample per this many bytes, in addition to each shard's first and last record.
-  public var sampleEveryBytes = 64 << 20
+  var sampleEveryBytes = 64 << 20
   package var pools = PoolOptions()
-  public init() {}
+  package init() {}
 }
 
 /// Unlike the rest of the Engine, a migration uses async/await, because it mostly waits and serves no requests.
-public final class Migration: Sendable {
-  public let plan: MigrationPlan
-  public let progress: MigrationProgress
+package final class Migration: Sendable {
+  package let plan: MigrationPlan
+  package let progress: MigrationProgress
   let source: Confined<MigrationSource>
   let logs: any ReplicatedLogs
   let meta: any MetaStore
@@ -36,7 +36,7 @@ public final class Migration: Sendable {
   ///   - executor: The executor that writes the target's logs. It must not be the source's executor, which blocks.
   ///   - frameBytesMax: The largest frame that the servers accept. Larger batches are split.
   ///   - random: Must differ between runs, so seed it from the system.
-  public init(
+  package init(
     _ plan: MigrationPlan, from source: Confined<MigrationSource>, to logs: any ReplicatedLogs,
     _ meta: any MetaStore, on executor: any Executor, frameBytesMax: Int,
     options: MigrationOptions, time: any TimeSource, random: Random
@@ -53,14 +53,14 @@ public final class Migration: Sendable {
     progress = MigrationProgress(plan)
   }
 
-  public enum Outcome: Sendable {
+  package enum Outcome: Sendable {
     case moved
     /// An earlier run finished the migration. Nothing was changed, because nodes may have used the target since.
     case wasMoved(begunAt: Timestamp)
   }
 
   /// - Parameter origin: A description of the source, which is stored in the marker.
-  public func run(origin: String) async throws(MigrationFailure) -> Outcome {
+  package func run(origin: String) async throws(MigrationFailure) -> Outcome {
     let mark: MigrationMark
     switch try await claim(origin: origin, now: time.now) {
     case .finished(let mark): return .wasMoved(begunAt: mark.begunAt)

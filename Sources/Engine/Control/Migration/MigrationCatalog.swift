@@ -15,7 +15,7 @@ extension Migration {
 
   /// Returns the marker of an earlier run of this migration, or nil if the target is empty. Throws if the target
   /// contains anything else. Does not change the target.
-  public func lookAtTarget() async throws(MigrationFailure) -> MigrationMark? {
+  package func lookAtTarget() async throws(MigrationFailure) -> MigrationMark? {
     guard let record = try await get(MigrationMark.bucket, MigrationMark.key) else {
       try await checkIsEmpty()
       return nil
@@ -90,10 +90,11 @@ extension Migration {
 
   /// Returns whether the target uses pools, which an earlier run may have decided.
   func enablePools() async throws(MigrationFailure) -> Bool {
+    typealias Flag = StoreLayout.Flag
     guard options.pools.isEnabledInNewCluster else {
-      return try await get(Feature.bucket, Feature.pools.key) != nil
+      return try await get(Flag.bucket, Flag.pools.rawValue) != nil
     }
-    return try await put(Feature.bucket, Feature.pools.key, Feature.markerValue, if: .always)
+    return try await put(Flag.bucket, Flag.pools.rawValue, Flag.value, if: .always)
   }
 
   private static func number(_ record: MetaRecord) -> UInt64? {
@@ -161,11 +162,10 @@ extension Migration {
       return MetaRecord(
         key: record.key, value: identity.succeeded(by: id).encoded, revision: record.revision)
     }
-    // From the counters bucket, this copies only the feature markers.
+    // From the counters bucket, this copies only the format version.
     for bucket in Self.buckets {
       let isCopied: (MetaRecord) -> Bool = {
-        bucket != ShardIDBlock.bucket
-          || Feature.name(ofKey: $0.key) != nil && !Feature.ofNATS.map(\.key).contains($0.key)
+        bucket != StoreFormat.bucket || $0.key == StoreFormat.key
       }
       let wanted = (documents[bucket] ?? []).filter(isCopied)
       let stored = Dictionary(

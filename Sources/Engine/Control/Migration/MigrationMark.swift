@@ -3,15 +3,15 @@ import NIOCore
 import Wire
 
 /// The migration marker. A node refuses to start on a store whose marker is unfinished.
-public struct MigrationMark: Sendable, Equatable {
+package struct MigrationMark: Sendable, Equatable {
   static let bucket = "migration"
   static let key = "from"
 
   /// A human-readable description of the source.
-  public var origin: String
-  public var begunAt: Timestamp
+  package var origin: String
+  package var begunAt: Timestamp
   /// Whether all data has been copied. Nodes may have changed the data since.
-  public var isFinished: Bool
+  package var isFinished: Bool
   /// The identity of the source's data directory, which does not depend on its path.
   var source: String
   /// The epoch of the run that finished. The first node raises the store's epoch above it.
@@ -45,7 +45,7 @@ public struct MigrationMark: Sendable, Equatable {
 
   /// Replies on `executor` with the marker of a running or interrupted migration, or with nil. A node must claim its
   /// epoch before this call, so that a migration that starts later sees the epoch and fails.
-  public static func unfinished(
+  package static func unfinished(
     in meta: any MetaStore, on executor: any Executor,
     reply: @escaping @Sendable (Result<MigrationMark?, CatalogLoadError>) -> Void
   ) {

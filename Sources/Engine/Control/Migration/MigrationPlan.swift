@@ -4,40 +4,40 @@ import Synchronization
 import Wire
 
 /// The reason that a migration cannot start or continue, and a suggested fix for the operator.
-public struct MigrationFailure: Error, Sendable, Equatable {
-  public var reason: String
-  public var remedy: String
-  public init(_ reason: String, _ remedy: String) {
+package struct MigrationFailure: Error, Sendable, Equatable {
+  package var reason: String
+  package var remedy: String
+  package init(_ reason: String, _ remedy: String) {
     self.reason = reason
     self.remedy = remedy
   }
 }
 
-public struct MigrationPlan: Sendable {
+package struct MigrationPlan: Sendable {
   /// A shard that has had at least one record, or is closed.
-  public struct Shard: Sendable {
-    public var id: ShardID
-    public var earliest: Offset
-    public var tail: Offset
+  package struct Shard: Sendable {
+    package var id: ShardID
+    package var earliest: Offset
+    package var tail: Offset
     /// The size of the retained frames.
-    public var bytes: Int
+    package var bytes: Int
     var lastTimestamp: Timestamp
     var writeState = WriteState()
   }
 
-  public var streams = 0
-  public var subscriptions = 0
-  public var connectors = 0
+  package var streams = 0
+  package var subscriptions = 0
+  package var connectors = 0
   /// The number of continuous queries and views.
   package var queries = 0
   /// Whether the store uses a bucket. Its objects stay where they are, and are not counted here.
   package var hasTier = false
   /// Ordered by descending size, so that no large shard is left to run alone at the end.
-  public var shards: [Shard] = []
-  public var names: [ShardID: ShardName] = [:]
+  package var shards: [Shard] = []
+  package var names: [ShardID: ShardName] = [:]
 
-  public var records: Int { shards.reduce(0) { $0 + $1.tail.distance(from: $1.earliest) } }
-  public var bytes: Int { shards.reduce(0) { $0 + $1.bytes } }
+  package var records: Int { shards.reduce(0) { $0 + $1.tail.distance(from: $1.earliest) } }
+  package var bytes: Int { shards.reduce(0) { $0 + $1.bytes } }
 
   /// The shards that belong to multi-shard streams, and therefore never to a pool.
   var partitioned: Set<ShardID> {
@@ -58,18 +58,18 @@ public struct MigrationPlan: Sendable {
 }
 
 /// The progress of a migration. Thread-safe.
-public final class MigrationProgress: Sendable {
-  public enum Stage: Sendable { case copying, checking, finishing }
-  public struct Figures: Sendable {
-    public var stage = Stage.copying
+package final class MigrationProgress: Sendable {
+  package enum Stage: Sendable { case copying, checking, finishing }
+  package struct Figures: Sendable {
+    package var stage = Stage.copying
     /// The number of streams whose shards are all complete.
-    public var streams = 0
-    public var shards = 0
+    package var streams = 0
+    package var shards = 0
     /// The records in the target, including those from earlier runs.
-    public var records = 0
-    public var bytes = 0
+    package var records = 0
+    package var bytes = 0
     /// The bytes that this run has written.
-    public var written = 0
+    package var written = 0
   }
   private struct State {
     var figures = Figures()
@@ -92,7 +92,7 @@ public final class MigrationProgress: Sendable {
     self.state = Mutex(state)
   }
 
-  public var figures: Figures { state.withLock { $0.figures } }
+  package var figures: Figures { state.withLock { $0.figures } }
 
   /// Records how much of the shard the target already contains.
   func found(_ shard: ShardID, records: Int, bytes: Int) {

@@ -2,8 +2,8 @@
 import Wire
 
 /// Must be confined to one executor that is allowed to block.
-public final class MigrationSource {
-  public let plan: MigrationPlan
+package final class MigrationSource {
+  package let plan: MigrationPlan
   /// Identifies the source, so that a run resumes only its own migration.
   package var identity: String
   /// Whether the directory was restored or copied, and no server has recorded that yet.
@@ -18,7 +18,7 @@ public final class MigrationSource {
   private let reader: SegmentReader
 
   /// Reads the catalog, checkpoints and logs. Throws if the directory is in use or corrupt. Blocks the calling thread.
-  public init(_ directory: String) throws(MigrationFailure) {
+  package init(_ directory: String) throws(MigrationFailure) {
     self.directory = directory
     do throws(InspectionFailure) {
       inspector = try StoreInspector(directory)
@@ -49,7 +49,7 @@ public final class MigrationSource {
       for bucket in Migration.buckets {
         documents[bucket] = try SQLiteMeta.list(bucket, at: path)
       }
-      self.documents = documents
+      self.documents = try Migrations.apply(to: documents)
       let created = Array("\(PosixDisk.creationTime(ofFile: "\(directory)/catalog.db"))".utf8)
       let isCopy = try SQLiteMeta.list(RestoreSigns.bucket, at: path)
         .contains { $0.key == RestoreSigns.catalogFileKey && $0.value != created }
@@ -84,7 +84,7 @@ public final class MigrationSource {
   }
 
   /// Returns the batches of more than `bytesMax` bytes that cannot be split to fit the target's messages.
-  public func misfits(above bytesMax: Int) throws(MigrationFailure) -> [RecordLoss] {
+  package func misfits(above bytesMax: Int) throws(MigrationFailure) -> [RecordLoss] {
     var misfits: [RecordLoss] = []
     for shard in plan.shards {
       let log = log(shard.id).log

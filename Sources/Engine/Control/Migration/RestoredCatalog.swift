@@ -69,7 +69,7 @@ package final class RestoredCatalog {
     let meta = try SQLiteMeta(path: "\(directory)/catalog.db", on: thread)
     var failure: MetaError?
     for bucket in [
-      Feature.bucket, StoredStream.bucket, StoredQuery.bucket, StoredSubscription.bucket,
+      StoredStream.bucket, StoredQuery.bucket, StoredSubscription.bucket,
       StoredConnector.bucket, ErasureList.bucket,
     ] {
       guard failure == nil, let values = changes[bucket], !values.isEmpty else { continue }
@@ -152,7 +152,7 @@ extension RestoredCatalog: ErasureTarget {
     // A cluster is restored into new logs, but the files of a single server can have frames of deleted shards.
     if !isForCluster {
       changes[PendingSweeps.bucket, default: [:]][PendingSweeps.key(of: origin)] =
-        Feature.markerValue
+        PendingSweeps.value
     }
     let incarnations = Set(streams.map(\.incarnation))
     for record in records(in: StoredSubscription.bucket) {
@@ -173,9 +173,6 @@ extension RestoredCatalog: ErasureTarget {
     let value = document.encoded
     changes[Document.bucket, default: [:]][document.name] = value
     if document is StoredStream { streamValues[document.name] = value }
-    for feature in document.features {
-      changes[Feature.bucket, default: [:]][feature.key] = Feature.markerValue
-    }
   }
 
   func list(_ erasures: [ListedErasure]) {

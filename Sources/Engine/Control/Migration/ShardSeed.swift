@@ -48,11 +48,3 @@ struct ShardSeed: Sendable {
     }
   }
 }
-
-extension Executor {
-  package func pause(_ time: Duration) async {
-    await withCheckedContinuation { continuation in
-      schedule(after: time) { continuation.resume() }
-    }
-  }
-}

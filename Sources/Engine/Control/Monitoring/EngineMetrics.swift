@@ -2,10 +2,17 @@
 import Wire
 
 extension Engine {
-  public var metrics: [MetricSample] {
+  package var metrics: [MetricSample] {
     let meters = services.meters
     let balancing = services.cluster?.stats.samples ?? []
     return [
+      MetricSample(
+        "millrace_store_format_version", .gauge, "Version of the store's format.",
+        value: Double(storeFormat)),
+      MetricSample(
+        "millrace_upgrade_waiting_nodes", .gauge,
+        "Number of nodes that must be upgraded before the store is migrated.",
+        value: Double(upgrade?.waitingFor.count ?? 0)),
       MetricSample(
         "millrace_streams", .gauge, "Number of streams.", value: Double(catalog.streams.count)),
       MetricSample(

@@ -1,4 +1,4 @@
-// Enables pooled logs through the feature gate, starts their background work and enforces their limit.
+// Enables pooled logs, starts their background work and enforces their limit.
 import Wire
 
 extension Engine {
@@ -14,16 +14,18 @@ extension Engine {
     return status
   }
 
-  var usesPools: Bool { catalog.features.isEnabled(.pools) }
+  var usesPools: Bool { catalog.layout.has(.pools) }
 
-  /// Places new small shards in pools from now on. Earlier releases can then never open the store again.
+  /// Places new small shards in pools from now on. This cannot be undone.
   package func enablePools(
     on executor: any Executor, reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
   ) {
     guard pools != nil else {
       return reply(.failure(.invalid(field: "pools", reason: "only a cluster has pools.")))
     }
-    catalog.features.enable([.pools], on: executor, reply: reply) { $0(.success(())) }
+    catalog.layout.set(.pools, on: executor) { error in
+      reply(error.map { .failure(CatalogError($0)) } ?? .success(()))
+    }
   }
 
   func startPools() {
@@ -36,7 +38,7 @@ extension Engine {
     startRelocations(every: pools.options.surveyEvery / 5)
     pools.start(
       PoolPolicy(
-        isEnabled: { [weak gate = catalog.features] in gate?.isEnabled(.pools) ?? false },
+        isEnabled: { [layout = catalog.layout] in layout.has(.pools) },
         // A shard that gets initial content is not in the catalog yet.
         isEligible: { [weak shards] in shards?[$0]?.shard.shardCount ?? 1 == 1 }))
     for lane in lanes { IdleShardCloser(engine: self, pools: pools, lane: lane).schedule() }
@@ -73,7 +75,7 @@ extension Engine {
 }
 
 extension CatalogContents {
-  /// Writes the marker of pools if no node has ever started on the store, and replies with the resulting contents.
+  /// Enables pools if no node has ever started on the store, and replies with the resulting contents.
   func enablingPoolsIfNew(
     _ meta: any MetaStore, _ log: any LogStore, isCluster: Bool, on executor: any Executor,
     reply: @escaping Catalog.Reply<CatalogContents>
@@ -82,10 +84,10 @@ extension CatalogContents {
       (log.base as? any PoolingStore)?.pools.options.isEnabledInNewCluster == true,
       log.servers?.poolHazard == nil
     else { return reply(.success(self)) }
-    meta.put(Feature.bucket, Feature.pools.key, Feature.markerValue, if: .always, on: executor) {
-      result in
+    typealias Flag = StoreLayout.Flag
+    meta.put(Flag.bucket, Flag.pools.rawValue, Flag.value, if: .always, on: executor) { result in
       var contents = self
-      contents.features[.pools] = try? result.get()
+      contents.flags.insert(.pools)
       reply(result.map { _ in contents }.mapError { .failed("\($0)", applied: .maybe) })
     }
   }

@@ -23,7 +23,7 @@ struct PoolEvacuator: Sendable {
     guard let engine, !engine.hasStopped, let store = engine.relocatingStore,
       let index = engine.services.cluster?.shards
     else { return }
-    guard engine.catalog.features.isEnabled(.relocation) else { return schedule() }
+    guard engine.catalog.layout.has(.relocations) else { return schedule() }
     store.surveyRetiredPools { remaining in
       let deleted = purgeDeleted(among: remaining.filter { index[$0.shard] == nil })
       let owned: [Entry] = remaining.compactMap { id, pool in
@@ -81,27 +81,11 @@ extension Engine {
 
   /// Call this before any shard is opened.
   func startRelocations(every interval: Duration) {
+    let layout = catalog.layout
     let policy = RelocationPolicy(
-      isEnabled: { [weak gate = catalog.features] in gate?.isEnabled(.relocation) ?? false },
-      enable: { [weak gate = catalog.features] executor, reply in
-        guard let gate else { return reply(.failed("the node is stopping")) }
-        let enabled: Catalog.Reply<Void> = { result in
-          guard case .failure(let error) = result else { return reply(nil) }
-          reply(error.unsupportedFeature.map { .unsupported($0) } ?? .failed("\(error)"))
-        }
-        gate.enable([.relocation], on: executor, reply: enabled) { $0(.success(())) }
-      })
+      isEnabled: { layout.has(.relocations) },
+      enable: { layout.set(.relocations, on: $0, reply: $1) })
     relocatingStore?.startRelocations(policy)
     PoolEvacuator(engine: self, interval: interval).schedule()
-  }
-
-  /// A sentence for the status of erasures while they can only purge records from NATS, or nil.
-  package var erasureWarning: String? {
-    let nodes = services.cluster?.lastView?.nodes ?? []
-    let old = nodes.filter { !$0.features.contains(Feature.relocation.rawValue) }
-    guard !old.isEmpty, !catalog.features.isEnabled(.relocation) else { return nil }
-    return "The bytes can remain in the files of NATS, because some nodes run an earlier version "
-      + "of Millrace. Upgrade \(old.map(\.id.text).joined(separator: ", ")), and then erase the "
-      + "keys again."
   }
 }

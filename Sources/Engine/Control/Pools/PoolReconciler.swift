@@ -64,7 +64,7 @@ final class PoolReconciler {
       engine.meta.get(ShardIDBlock.bucket, ShardIDBlock.key, on: executor) { counter in
         let end =
           (try? counter.get()).flatMap { UInt64(String(decoding: $0.value, as: UTF8.self)) } ?? 0
-        let isServing = engine.unready == nil && engine.catalog.features.refusal == nil
+        let isServing = engine.unready == nil && engine.catalog.layout.refusal == nil
         reply(error == nil && isServing && shards.allSatisfy { $0.rawValue < end })
       }
     }

@@ -132,9 +132,8 @@ extension ResourceChange {
       reply: { reply($0.map { $0.convert({ .created($0.view!) }, { .exists($0.view!) }) }) },
       differences: { [name] stream throws(CatalogError) in
         guard let view = stream.view else {
-          throw .invalid(
-            field: CatalogError.nameField,
-            reason: "The stream \"\(name)\" already exists, and a view needs its name for the "
+          throw .nameInUse(
+            "The stream \"\(name)\" already exists, and a view needs its name for the "
               + "stream of its changes. Choose another name.")
         }
         if createOnly { throw .alreadyExists }

@@ -18,16 +18,13 @@ extension Directory {
   /// How often a change is attempted when it conflicts with concurrent writers.
   private static var attemptsMax: Int { 10 }
 
-  /// Runs `decide` with exclusive access to `name`, applies its decision, and updates the feature markers.
+  /// Runs `decide` with exclusive access to `name`, and applies its decision.
   /// - Parameter mayRetry: Returns whether `decide` may run again after a conflict. If not, the change fails.
   func modify(
     _ name: String, on executor: any Executor, mayRetry: @escaping @Sendable () -> Bool = { true },
     decide: @escaping Decider, reply: @escaping Reply<Outcome>
   ) {
-    let finish: Reply<Outcome> = { [gate] outcome in
-      gate.updateMarkers(on: executor) { reply(outcome) }
-    }
-    withExclusiveAccess(of: name, on: executor, reply: finish) { [self] finish in
+    withExclusiveAccess(of: name, on: executor, reply: reply) { [self] finish in
       attempt(
         name, remaining: Self.attemptsMax, on: executor, mayRetry: mayRetry, decide: decide,
         finish: finish)
@@ -41,7 +38,6 @@ extension Directory {
   ) {
     assert(remaining > 0, "the last attempt reports a conflict instead of retrying")
     let before = entry(named: name)
-    // A retry starts only after the gate has seen this attempt end.
     let finishOrRetry: Reply<Outcome?> = onSuccess(else: finish) { [self] outcome in
       if let outcome { return finish(.success(outcome)) }
       guard remaining > 1, mayRetry() else {
@@ -58,10 +54,7 @@ extension Directory {
       case .put(let changed): document = changed
       case .delete: document = nil
       }
-      let added = document?.features.subtracting(before?.document.features ?? []) ?? []
-      gate.enable(added, on: executor, reply: finishOrRetry) { [self] reply in
-        write(name, from: before, to: document, on: executor, reply: reply)
-      }
+      write(name, from: before, to: document, on: executor, reply: finishOrRetry)
     }
     do throws(CatalogError) { try decide(before, apply) } catch { finish(.failure(error)) }
   }

@@ -33,19 +33,10 @@ final class InitialContent: Sendable {
       return reply(
         .failure(.limit("\(AppendError.tooLarge(bytes: large.byteCount, bytesMax: bytesMax))")))
     }
-    var document = document
-    // A fork keeps the feature marker after its source is deleted.
-    if drafts.contains(where: { $0.flags.contains(.placeholders) }) {
-      document.erasures = StreamErasures()
-    }
-    let needsFeature = drafts.contains(where: \.flags.changesWriteState)
-    engine.catalog.features.enable(needsFeature ? [.lifecycle] : [], on: executor, reply: reply) {
-      [self, document] reply in
-      fill(document.shards[0]) { error in
-        reply(
-          error.map { .failure(.failed("the records cannot be stored: \($0)", applied: .no)) }
-            ?? .success(document))
-      }
+    fill(document.shards[0]) { error in
+      reply(
+        error.map { .failure(.failed("the records cannot be stored: \($0)", applied: .no)) }
+          ?? .success(document))
     }
   }
 

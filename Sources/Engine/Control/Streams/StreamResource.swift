@@ -2,14 +2,14 @@
 import Wire
 
 extension Engine {
-  public enum EnsureOutcome: Sendable {
+  package enum EnsureOutcome: Sendable {
     case created(Stream)
     case exists(Stream)
   }
 
   /// Creates the stream, or checks that the existing one matches the fields that are set.
   /// - Parameter createOnly: Whether an existing stream fails with `.alreadyExists` instead of being compared.
-  public func ensureStream(
+  package func ensureStream(
     _ name: String, _ fields: StreamFields, createOnly: Bool, on executor: any Executor,
     reply: @escaping @Sendable (Result<EnsureOutcome, CatalogError>) -> Void
   ) {
@@ -61,7 +61,7 @@ extension Engine {
   }
 
   /// Applies `fields` as a merge patch. Fails if `ifRevision` is set and is not the current revision.
-  public func changeStream(
+  package func changeStream(
     _ name: String, _ fields: StreamFields, ifRevision: Revision?, on executor: any Executor,
     reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
   ) {
@@ -106,7 +106,7 @@ extension Engine {
   /// Deletes the stream and ends its followers. The disk space is freed asynchronously.
   /// - Parameter force: Whether to delete a stream that is in use instead of failing with `.inUse`. Its subscriptions
   ///   never deliver again, even if the name is reused.
-  public func deleteStream(
+  package func deleteStream(
     _ name: String, ifRevision: Revision?, force: Bool, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
   ) {
@@ -187,9 +187,8 @@ extension ResourceChange {
         allow: { [self] stream throws(CatalogError) in
           if kind == .view, stream.view == nil { throw .notFound }
           if kind == .stream, stream.view != nil {
-            throw .invalid(
-              field: CatalogError.nameField,
-              reason: "The stream \"\(name)\" holds the changes of a view. Delete the view instead."
+            throw .nameInUse(
+              "The stream \"\(name)\" holds the changes of a view. Delete the view instead."
             )
           }
           if !force { try checkUnused(stream) }

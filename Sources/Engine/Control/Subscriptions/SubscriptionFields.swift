@@ -1,16 +1,16 @@
 // The subscription fields of a request. PUT creates or compares with them, and PATCH applies them.
 import Wire
 
-public struct SubscriptionFields: Sendable, Equatable {
-  public var stream: Field<String> = .absent
-  public var start: Field<SubscriptionStart> = .absent
-  public var ordering: Field<SubscriptionSpec.Ordering> = .absent
-  public var ackDeadline: Field<Duration> = .absent
-  public var maxInFlight: Field<Int> = .absent
-  public var maxDeliveries: Field<Int> = .absent
-  public var backoff: Field<[Duration]> = .absent
-  public var deadLetter: Field<String?> = .absent
-  public var delivery: Field<DeliveryFields> = .absent
+package struct SubscriptionFields: Sendable, Equatable {
+  package var stream: Field<String> = .absent
+  package var start: Field<SubscriptionStart> = .absent
+  package var ordering: Field<SubscriptionSpec.Ordering> = .absent
+  package var ackDeadline: Field<Duration> = .absent
+  package var maxInFlight: Field<Int> = .absent
+  package var maxDeliveries: Field<Int> = .absent
+  package var backoff: Field<[Duration]> = .absent
+  package var deadLetter: Field<String?> = .absent
+  package var delivery: Field<DeliveryFields> = .absent
   package var filter = FilterFields()
   package var delay: Field<Duration?> = .absent
   package var isDeletedWithStream: Field<Bool> = .absent
@@ -20,35 +20,35 @@ public struct SubscriptionFields: Sendable, Equatable {
   package var createdBy: String?
   /// Applies only to a new webhook.
   package var hasTimeInIDs = false
-  public init() {}
+  package init() {}
 }
 
 /// The `delivery` object of a request. If `kind` is absent, the type is unchanged, or is `pull` for a new subscription.
-public struct DeliveryFields: Sendable, Equatable {
-  public enum Kind: String, Sendable, CaseIterable { case pull, webhook }
-  public var kind: Field<Kind> = .absent
-  public var webhook = WebhookFields()
-  public init() {}
+package struct DeliveryFields: Sendable, Equatable {
+  package enum Kind: String, Sendable, CaseIterable { case pull, webhook }
+  package var kind: Field<Kind> = .absent
+  package var webhook = WebhookFields()
+  package init() {}
 }
 
-public struct WebhookFields: Sendable, Equatable {
-  public var url: Field<String> = .absent
-  public var format: Field<WebhookSpec.Format> = .absent
+package struct WebhookFields: Sendable, Equatable {
+  package var url: Field<String> = .absent
+  package var format: Field<WebhookSpec.Format> = .absent
   /// A new key, or nil to keep the existing one (`"****"` in the request).
-  public var secret: Field<SigningSecret?> = .absent
-  public var timeout: Field<Duration> = .absent
-  public var concurrency: Field<Int> = .absent
-  public var rateLimit: Field<Int?> = .absent
-  public var batchRecordsMax: Field<Int> = .absent
-  public var batchLinger: Field<Duration> = .absent
-  public var retry: Field<[Duration]> = .absent
-  public var disableAfter: Field<Duration?> = .absent
+  package var secret: Field<SigningSecret?> = .absent
+  package var timeout: Field<Duration> = .absent
+  package var concurrency: Field<Int> = .absent
+  package var rateLimit: Field<Int?> = .absent
+  package var batchRecordsMax: Field<Int> = .absent
+  package var batchLinger: Field<Duration> = .absent
+  package var retry: Field<[Duration]> = .absent
+  package var disableAfter: Field<Duration?> = .absent
   /// All headers for PUT, and only the headers to change for PATCH.
-  public var headers: Field<[String: HeaderChange]> = .absent
+  package var headers: Field<[String: HeaderChange]> = .absent
   package var credentials = CredentialFields()
   package var forwardedHeaders: Field<[String]> = .absent
   package var isPublicOnly: Field<Bool> = .absent
-  public init() {}
+  package init() {}
 }
 
 // MARK: Patching and comparing
@@ -182,7 +182,7 @@ extension DeliveryFields {
 }
 
 extension SubscriptionSpec.Delivery {
-  public var kind: DeliveryFields.Kind {
+  package var kind: DeliveryFields.Kind {
     switch self {
     case .pull: .pull
     case .webhook: .webhook

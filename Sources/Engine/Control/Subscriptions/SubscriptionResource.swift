@@ -2,7 +2,7 @@
 import Wire
 
 extension Engine {
-  public enum SubscriptionOutcome: Sendable {
+  package enum SubscriptionOutcome: Sendable {
     case created(Subscription)
     case exists(Subscription)
   }
@@ -11,7 +11,7 @@ extension Engine {
   /// - Parameters:
   ///   - createOnly: Whether an existing subscription causes `.alreadyExists` instead of being compared.
   ///   - freshSecret: The signing key for a webhook if `fields` contains none.
-  public func ensureSubscription(
+  package func ensureSubscription(
     _ name: String, _ fields: SubscriptionFields, createOnly: Bool, freshSecret: SigningSecret,
     on executor: any Executor,
     reply: @escaping @Sendable (Result<SubscriptionOutcome, CatalogError>) -> Void
@@ -32,7 +32,7 @@ extension Engine {
   }
 
   /// Applies `fields` as a merge patch. The call fails if `ifRevision` is not the current revision.
-  public func changeSubscription(
+  package func changeSubscription(
     _ name: String, _ fields: SubscriptionFields, ifRevision: Revision?, freshSecret: SigningSecret,
     on executor: any Executor,
     reply: @escaping @Sendable (Result<Subscription, CatalogError>) -> Void
@@ -52,7 +52,7 @@ extension Engine {
 
   /// Pauses, resumes or disables the subscription. Fails with `.notFound` if another subscription has replaced it.
   /// Setting the current state again has no effect.
-  public func setState(
+  package func setState(
     of subscription: Subscription, to state: SubscriptionSpec.State, on executor: any Executor,
     reply: @escaping @Sendable (Result<Subscription, CatalogError>) -> Void
   ) {
@@ -61,7 +61,7 @@ extension Engine {
 
   /// Makes `key` the newest signing key. The previous key also stays in use until the next rotation or until
   /// `expireAfter` has passed. Rotating to the newest key again has no effect.
-  public func rotateSecret(
+  package func rotateSecret(
     of subscription: Subscription, to key: SigningSecret, expireAfter: Duration?,
     ifRevision: Revision?, on executor: any Executor,
     reply: @escaping @Sendable (Result<Subscription, CatalogError>) -> Void
@@ -80,7 +80,7 @@ extension Engine {
   }
 
   /// Deletes the subscription and its journal. The stream's records are not affected.
-  public func deleteSubscription(
+  package func deleteSubscription(
     _ name: String, ifRevision: Revision?, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
   ) {

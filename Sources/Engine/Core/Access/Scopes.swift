@@ -2,20 +2,20 @@
 import Wire
 
 /// A set of actions that scopes can grant.
-public struct Rights: OptionSet, Hashable, Sendable {
-  public let rawValue: UInt16
-  public init(rawValue: UInt16) { self.rawValue = rawValue }
+package struct Rights: OptionSet, Hashable, Sendable {
+  package let rawValue: UInt16
+  package init(rawValue: UInt16) { self.rawValue = rawValue }
 
-  public static let readStreams = Rights(rawValue: 1)
-  public static let appendToStreams = Rights(rawValue: 2)
-  public static let manageStreams = Rights(rawValue: 4)
-  public static let consumeSubscriptions = Rights(rawValue: 8)
-  public static let manageSubscriptions = Rights(rawValue: 16)
-  public static let connectors = Rights(rawValue: 32)
-  public static let cluster = Rights(rawValue: 64)
-  public static let metrics = Rights(rawValue: 128)
+  package static let readStreams = Rights(rawValue: 1)
+  package static let appendToStreams = Rights(rawValue: 2)
+  package static let manageStreams = Rights(rawValue: 4)
+  package static let consumeSubscriptions = Rights(rawValue: 8)
+  package static let manageSubscriptions = Rights(rawValue: 16)
+  package static let connectors = Rights(rawValue: 32)
+  package static let cluster = Rights(rawValue: 64)
+  package static let metrics = Rights(rawValue: 128)
   /// Grants every action, including token management.
-  public static let admin = Rights(rawValue: 256)
+  package static let admin = Rights(rawValue: 256)
   /// Runs ad-hoc SQL. The statement also needs the right to read each of its streams.
   package static let runSQL = Rights(rawValue: 512)
   /// Creates, controls and deletes continuous queries and views.
@@ -27,14 +27,14 @@ public struct Rights: OptionSet, Hashable, Sendable {
   /// Erases the records of a key. `manageStreams` does not include it, so that existing tokens do not gain it.
   package static let eraseStreams = Rights(rawValue: 1 << 15)
 
-  public static let any = Rights(rawValue: 1023).union([
+  package static let any = Rights(rawValue: 1023).union([
     .manageQueries, .createStreams, .operateWebhooks, .eraseStreams,
   ])
-  public static let anyOfStreams: Rights = [.readStreams, .appendToStreams, .manageStreams]
-  public static let anyOfSubscriptions: Rights = [.consumeSubscriptions, .manageSubscriptions]
+  package static let anyOfStreams: Rights = [.readStreams, .appendToStreams, .manageStreams]
+  package static let anyOfSubscriptions: Rights = [.consumeSubscriptions, .manageSubscriptions]
 
   /// Each right's name in a scope, and whether the scope must also have a name pattern.
-  public static let words: [(right: Rights, word: String, isNamed: Bool)] = [
+  package static let words: [(right: Rights, word: String, isNamed: Bool)] = [
     (.readStreams, "streams:read", true), (.appendToStreams, "streams:append", true),
     (.createStreams, "streams:create", true), (.manageStreams, "streams:manage", true),
     (.eraseStreams, "streams:erase", true),
@@ -47,18 +47,18 @@ public struct Rights: OptionSet, Hashable, Sendable {
   ]
 
   /// The names of the rights in this set.
-  public var words: [String] { Self.words.filter { contains($0.right) }.map(\.word) }
+  package var words: [String] { Self.words.filter { contains($0.right) }.map(\.word) }
 }
 
 /// One action and the resource names that it applies to.
-public struct Scope: Hashable, Sendable {
+package struct Scope: Hashable, Sendable {
   /// Contains exactly one right.
-  public let right: Rights
+  package let right: Rights
   /// An exact name, or a prefix followed by `*`. Nil for a right that does not apply to named resources.
-  public let pattern: String?
+  package let pattern: String?
 
   /// Parses a scope such as `streams:read:orders.*`. Returns nil for an unknown action or an invalid pattern.
-  public init?(_ text: String) {
+  package init?(_ text: String) {
     for (right, word, isNamed) in Rights.words {
       guard isNamed else {
         guard text == word else { continue }
@@ -81,7 +81,7 @@ public struct Scope: Hashable, Sendable {
   /// The rights that can be granted on a system stream.
   static let auditRights: Rights = [.readStreams, .manageStreams]
 
-  public var text: String { right.words[0] + (pattern.map { ":" + $0 } ?? "") }
+  package var text: String { right.words[0] + (pattern.map { ":" + $0 } ?? "") }
 
   fileprivate func covers(_ name: String) -> Bool {
     guard let pattern else { return true }
@@ -91,19 +91,19 @@ public struct Scope: Hashable, Sendable {
 }
 
 /// All permissions of a client.
-public struct Scopes: Sendable, Equatable {
-  public static let countMax = 64
+package struct Scopes: Sendable, Equatable {
+  package static let countMax = 64
   /// The limit on the combined length of the scopes, because nodes forward them in an HTTP header.
-  public static let bytesMax = 8 << 10
+  package static let bytesMax = 8 << 10
 
-  public let all: [Scope]
+  package let all: [Scope]
   /// The rights that are granted for all names.
   private let everywhere: Rights
   private let anywhere: Rights
   /// Whether all system streams are accessible. `unasked` lists only the scopes that nodes of every release can parse.
   private var coversSystemStreams = false
 
-  public init(_ all: [Scope]) {
+  package init(_ all: [Scope]) {
     self.all = all
     let isAdmin = all.contains { $0.right == .admin }
     everywhere =
@@ -113,39 +113,39 @@ public struct Scopes: Sendable, Equatable {
     anywhere = isAdmin ? everywhere : Rights(all.map(\.right))
   }
 
-  public static let everything = Scopes([Scope("admin")].compactMap { $0 })
+  package static let everything = Scopes([Scope("admin")].compactMap { $0 })
   /// The scopes of every client while authentication is disabled.
-  public static let unasked = {
+  package static let unasked = {
     let audit = Scope.auditRights.words.compactMap { Scope("\($0):\(ResourceName.auditStream)") }
     var scopes = Scopes(everything.all + audit)
     scopes.coversSystemStreams = true
     return scopes
   }()
-  public static let nothing = Scopes([])
+  package static let nothing = Scopes([])
 
   /// Parses space-separated scopes. Returns nil if any of them is invalid.
-  public init?(_ text: String) {
+  package init?(_ text: String) {
     let words = text.split(separator: " ")
     let scopes = words.compactMap { Scope(String($0)) }
     guard scopes.count == words.count else { return nil }
     self.init(scopes)
   }
 
-  public var text: String { all.map(\.text).joined(separator: " ") }
+  package var text: String { all.map(\.text).joined(separator: " ") }
 
   /// The subset of these permissions that reads streams.
-  public var onlyReading: Scopes {
+  package var onlyReading: Scopes {
     let named = all.filter { $0.right == .readStreams }
     return Scopes(isAdmin ? [Scope("streams:read:*")].compactMap { $0 } + named : named)
   }
 
-  public var isAdmin: Bool { everywhere.contains(.admin) }
+  package var isAdmin: Bool { everywhere.contains(.admin) }
 
   /// Whether one of `rights` is granted for at least one name.
-  public func allow(_ rights: Rights) -> Bool { !anywhere.isDisjoint(with: rights) }
+  package func allow(_ rights: Rights) -> Bool { !anywhere.isDisjoint(with: rights) }
 
   /// Whether one of `rights` is granted for all names.
-  public func allowAlways(_ rights: Rights) -> Bool { !everywhere.isDisjoint(with: rights) }
+  package func allowAlways(_ rights: Rights) -> Bool { !everywhere.isDisjoint(with: rights) }
 
   /// Whether a scope names `right` itself for `name`. `admin` does not count.
   package func mention(_ right: Rights, on name: String) -> Bool {
@@ -154,7 +154,7 @@ public struct Scopes: Sendable, Equatable {
 
   /// Whether one of `rights` is granted for `name`. A system stream requires a scope with its exact name; neither `*`
   /// nor `admin` covers it.
-  public func allow(_ rights: Rights, on name: String) -> Bool {
+  package func allow(_ rights: Rights, on name: String) -> Bool {
     if ResourceName.isSystemStream(name) {
       if coversSystemStreams { return !rights.isDisjoint(with: Scope.auditRights) }
       return all.contains { rights.contains($0.right) && $0.pattern == name }

@@ -3,27 +3,25 @@ import Synchronization
 import Wire
 
 /// One secret of a token. After a rotation, the new secret is first and the previous one stays valid for a while.
-public struct TokenKey: Sendable, Equatable {
+package struct TokenKey: Sendable, Equatable {
   /// The SHA-256 hash of the secret.
-  public var hash: [UInt8]
-  public var createdAt: Timestamp
+  package var hash: [UInt8]
+  package var createdAt: Timestamp
   /// Nil if the secret is valid for as long as the token.
-  public var expiresAt: Timestamp?
-  public init(hash: [UInt8], createdAt: Timestamp, expiresAt: Timestamp? = nil) {
+  package var expiresAt: Timestamp?
+  package init(hash: [UInt8], createdAt: Timestamp, expiresAt: Timestamp? = nil) {
     self.hash = hash
     self.createdAt = createdAt
     self.expiresAt = expiresAt
   }
 }
 
-public struct TokenSpec: Sendable, Equatable {
-  public var scopes = Scopes.nothing
-  public var expiresAt: Timestamp?
-  public var labels: [String: String] = [:]
-  public var limits: Limits = [:]
-  public var keys: [TokenKey] = []
-  /// The limit `queries`. It is not in `limits`, because a new case of `LimitKind` would break exhaustive switches.
-  package var queriesMax: Int?
+package struct TokenSpec: Sendable, Equatable {
+  package var scopes = Scopes.nothing
+  package var expiresAt: Timestamp?
+  package var labels: [String: String] = [:]
+  package var limits: Limits = [:]
+  package var keys: [TokenKey] = []
 
   package init(
     scopes: Scopes = Scopes.nothing, expiresAt: Timestamp? = nil, labels: [String: String] = [:],
@@ -38,21 +36,19 @@ public struct TokenSpec: Sendable, Equatable {
 }
 
 /// The fields of a token request. PUT creates or compares a token with them, and PATCH applies them.
-public struct TokenFields: Sendable, Equatable {
-  public var scopes: Field<Scopes> = .absent
-  public var expiresAt: Field<Timestamp?> = .absent
+package struct TokenFields: Sendable, Equatable {
+  package var scopes: Field<Scopes> = .absent
+  package var expiresAt: Field<Timestamp?> = .absent
   /// For PUT, all labels. For PATCH, the labels to change, where nil removes a label.
-  public var labels: Field<[String: String?]> = .absent
-  public var limits: Field<LimitChanges> = .absent
-  package var queriesMax: Field<Int?> = .absent
+  package var labels: Field<[String: String?]> = .absent
+  package var limits: Field<LimitChanges> = .absent
   private static let labelsMax = 64
-  public init() {}
+  package init() {}
 
   package func patch(_ spec: inout TokenSpec) throws(CatalogError) {
     scopes.patch(&spec.scopes)
     expiresAt.patch(&spec.expiresAt)
     spec.limits.patch(limits)
-    queriesMax.patch(&spec.queriesMax)
     if case .set(let changes) = labels {
       for (label, value) in changes { spec.labels[label] = value }
       guard spec.labels.count <= Self.labelsMax else {
@@ -67,7 +63,6 @@ public struct TokenFields: Sendable, Equatable {
     different.compare(scopes, with: spec.scopes, "scopes")
     different.compare(expiresAt, with: spec.expiresAt, "expires_at")
     different.compare(limits, with: spec.limits)
-    different.compare(queriesMax, with: spec.queriesMax, "limits.queries")
     if case .set(let wanted) = labels, wanted.compactMapValues({ $0 }) != spec.labels {
       different.names.append("labels")
     }
@@ -76,18 +71,18 @@ public struct TokenFields: Sendable, Equatable {
 }
 
 /// One revision of a token. A change creates a new object and makes `isCurrent` false on this one.
-public final class Token: DirectoryEntry {
-  public let name: String
-  public let incarnation: UInt64
-  public let spec: TokenSpec
-  public let createdAt: Timestamp
-  public let revision: Revision
+package final class Token: DirectoryEntry {
+  package let name: String
+  package let incarnation: UInt64
+  package let spec: TokenSpec
+  package let createdAt: Timestamp
+  package let revision: Revision
   /// Nil if the token has no limits.
-  public let quota: Quota?
+  package let quota: Quota?
   private let isReplaced = Atomic<Bool>(false)
   private let isDistrusted = Atomic<Bool>(false)
   /// The issuer of a signed token, or nil for a token in the catalog.
-  public let signer: TokenSigner?
+  package let signer: TokenSigner?
 
   /// - Parameter before: The token's previous revision, whose quota usage is carried over.
   init(
@@ -99,14 +94,12 @@ public final class Token: DirectoryEntry {
     spec = document.spec
     createdAt = document.createdAt
     self.revision = revision
-    quota = Quota(
-      document.spec.limits, of: .token(document.name), before: before?.quota,
-      queriesMax: document.spec.queriesMax)
+    quota = Quota(document.spec.limits, of: .token(document.name), before: before?.quota)
   }
 
-  public var version: EntryVersion { EntryVersion(incarnation: incarnation, revision: revision) }
+  package var version: EntryVersion { EntryVersion(incarnation: incarnation, revision: revision) }
   /// False once the token has been changed or deleted, or its signer has been retired.
-  public var isCurrent: Bool {
+  package var isCurrent: Bool {
     !isReplaced.load(ordering: .acquiring) && signer?.isTrusted != false
   }
   /// Whether another node has changed or revoked the token, and this node has failed to load that change.
@@ -120,17 +113,17 @@ public final class Token: DirectoryEntry {
 }
 
 /// An issuer of signed tokens, which are not stored in the catalog.
-public final class TokenSigner: Sendable {
+package final class TokenSigner: Sendable {
   private let isOver = Atomic<Bool>(false)
-  public init() {}
-  public var isTrusted: Bool { !isOver.load(ordering: .acquiring) }
+  package init() {}
+  package var isTrusted: Bool { !isOver.load(ordering: .acquiring) }
   /// Invalidates all tokens from this signer.
-  public func retire() { isOver.store(true, ordering: .releasing) }
+  package func retire() { isOver.store(true, ordering: .releasing) }
 }
 
 extension Token {
   /// Creates a token from verified signed claims. It is not stored in the catalog.
-  public convenience init(
+  package convenience init(
     signedBy signer: TokenSigner, _ name: String, _ scopes: Scopes, until expiresAt: Timestamp,
     keys: [TokenKey]
   ) {
@@ -169,7 +162,6 @@ package struct StoredToken: DirectoryDocument {
         }),
     ]
     spec.limits.store(in: &document)
-    if let max = spec.queriesMax { document = document.merging(["limits": ["queries": "\(max)"]]) }
     return Array(document.text().utf8)
   }
 
@@ -187,15 +179,9 @@ package struct StoredToken: DirectoryDocument {
     createdAt = Timestamp(milliseconds: try reader.integer("created_at"))
     spec = TokenSpec()
     spec.expiresAt = try reader.optional("expires_at", Self.time)
-    // A scope that only a later version knows grants nothing.
     spec.scopes = Scopes(try reader.array("scopes") { $0.asString }.compactMap { Scope($0) })
     spec.labels = try reader.texts("labels")
     spec.limits = try Limits(in: reader)
-    spec.queriesMax = try reader["limits"].flatMap { limits throws(CatalogLoadError) in
-      try StoredFields(name: name, value: limits).optional("queries") {
-        $0.asString.flatMap { Int($0) }
-      }
-    }
     for secret in try reader.array("secrets", { StoredFields(name: name, value: $0) }) {
       guard let hash = Base64.decode(try secret.text("sha256")), hash.count == Digest.sha256Bytes
       else { throw reader.damage("secrets") }
@@ -279,28 +265,28 @@ extension StoredToken {
 
 extension Engine {
   /// Whether any token exists, including the operator's.
-  public var hasTokens: Bool { !catalog.tokenIndex.isEmpty }
+  package var hasTokens: Bool { !catalog.tokenIndex.isEmpty }
 
-  public func token(named name: String) -> Token? { catalog.tokens.entry(named: name) }
+  package func token(named name: String) -> Token? { catalog.tokens.entry(named: name) }
 
   /// Returns the catalog token and the operator token with this name, either of which may have issued a ticket.
-  public func tokens(behind name: String) -> [Token] {
+  package func tokens(behind name: String) -> [Token] {
     let known = [token(named: name), catalog.tokenIndex.operatorToken]
     return known.compactMap { $0 }.filter { $0.name == name }
   }
 
   /// Returns the token and the secret that have this SHA-256 hash.
-  public func token(ofHash hash: [UInt8]) -> (token: Token, key: TokenKey)? {
+  package func token(ofHash hash: [UInt8]) -> (token: Token, key: TokenKey)? {
     catalog.tokenIndex.find(hash)
   }
 
   /// Returns up to `limit` tokens that start with `prefix` and sort after `after`, in order of name.
-  public func tokens(prefix: String, after: String?, limit: Int) -> [Token] {
+  package func tokens(prefix: String, after: String?, limit: Int) -> [Token] {
     catalog.tokens.entries(prefix: prefix, after: after, limit: limit)
   }
 
   /// Replaces the secrets from the operator's token file. They grant the scope `admin` and appear in no token listing.
-  public func setOperatorTokens(_ hashes: [[UInt8]], from file: String) {
+  package func setOperatorTokens(_ hashes: [[UInt8]], from file: String) {
     catalog.tokenIndex.setOperatorToken(hashes, from: file, at: services.time.now)
   }
 }
@@ -308,12 +294,12 @@ extension Engine {
 // MARK: - Seeds
 
 /// A new token that is created without the HTTP API, by a process that can write to the server's storage.
-public struct TokenSeed: Sendable {
+package struct TokenSeed: Sendable {
   package let document: StoredToken
-  public var name: String { document.name }
-  public var encoded: [UInt8] { document.encoded }
+  package var name: String { document.name }
+  package var encoded: [UInt8] { document.encoded }
 
-  public init(
+  package init(
     _ name: String, _ scopes: Scopes, expiresAt: Timestamp?, hash: [UInt8], createdAt: Timestamp
   ) {
     let key = TokenKey(hash: hash, createdAt: createdAt)
@@ -322,12 +308,12 @@ public struct TokenSeed: Sendable {
       createdAt: createdAt)
   }
 
-  public init(name: String, decoding bytes: [UInt8]) throws(CatalogLoadError) {
+  package init(name: String, decoding bytes: [UInt8]) throws(CatalogLoadError) {
     document = try StoredToken(name: name, decoding: bytes)
   }
 
   /// Writes the token directly to a cluster's metadata store, which the nodes watch.
-  public func store(
+  package func store(
     in meta: any MetaStore, on executor: any Executor,
     reply: @escaping @Sendable (MetaError?) -> Void
   ) {

@@ -32,18 +32,18 @@ struct ShardFactory: Sendable {
   }
 }
 
-public struct CatalogLimits: Sendable {
-  public var streamsMax = 100_000
-  public var shardsMax = 200_000
+package struct CatalogLimits: Sendable {
+  package var streamsMax = 100_000
+  package var shardsMax = 200_000
   /// Replaces `shardsMax` in a cluster when a stream with an expiry or a content type is created.
   package var shortStreamShardsMax = 3000
-  public var shardsPerStreamMax = 1024
-  public var subscriptionsMax = 100_000
-  public var connectorsMax = 10_000
+  package var shardsPerStreamMax = 1024
+  package var subscriptionsMax = 100_000
+  package var connectorsMax = 10_000
   package var queriesPerNodeMax = 256
   package var tablesMax = 2000
-  public var tokensMax = 1_000_000
-  public init() {}
+  package var tokensMax = 1_000_000
+  package init() {}
 }
 
 package final class Catalog: Sendable {
@@ -61,7 +61,7 @@ package final class Catalog: Sendable {
   package let erasures = ErasureIndex()
   package let cleanups = JournalCleanupIndex()
   package let shardIDs: ShardIDs
-  package let features: FeatureGate
+  package let layout: StoreLayout
   package let expiries: ExpirySchedule
   package let prefilled: PrefilledShards
   package let time: any TimeSource
@@ -76,7 +76,7 @@ package final class Catalog: Sendable {
   ///   - queryChanged: Called for each change of a query or view, in order per name.
   init(
     _ contents: CatalogContents, meta: any MetaStore, maker: ShardFactory, index: ShardIndex?,
-    time: any TimeSource, limits: CatalogLimits, cluster: Cluster? = nil,
+    time: any TimeSource, limits: CatalogLimits,
     streamRemoved: @escaping @Sendable (Stream) -> Void,
     subscriptionChanged: @escaping Directory<Subscription>.Watcher,
     connectorChanged: @escaping Directory<Connector>.Watcher,
@@ -86,7 +86,7 @@ package final class Catalog: Sendable {
     self.limits = limits
     self.meta = meta
     shardIDs = ShardIDs(contents.shardIDs, meta: meta)
-    features = FeatureGate(contents, meta: meta, cluster: cluster)
+    layout = StoreLayout(contents, meta: meta)
     prefilled = maker.prefilled
     let (ledger, expiries) = (ledger, ExpirySchedule(time))
     self.expiries = expiries
@@ -95,7 +95,7 @@ package final class Catalog: Sendable {
       index?.replace(before.map { [$0.journal] }, with: now.map { [$0.journal] }, of: nil)
     }
     streams = Directory(
-      contents.streams, meta: meta, gate: features, isShared: index != nil,
+      contents.streams, meta: meta, isShared: index != nil,
       make: { $0.stream(revision: $1, before: $2, maker: maker, schedule: expiries) },
       changed: { [streamWatchers, erasures] before, now in
         ledger.replace(before, with: now)
@@ -111,7 +111,7 @@ package final class Catalog: Sendable {
     // Streams are reloaded before the entries that refer to them. Otherwise a new stream would appear to be deleted.
     let knowStreams: Directory<Stream>.Preparation = streams.reloadStale(on:then:)
     subscriptions = Directory(
-      contents.subscriptions, meta: meta, gate: features, isShared: index != nil,
+      contents.subscriptions, meta: meta, isShared: index != nil,
       make: { document, revision, before in
         document.subscription(
           revision: revision, journal: before?.journal ?? maker.shards([document.journal])[0],
@@ -125,7 +125,7 @@ package final class Catalog: Sendable {
         subscriptionChanged(before, now)
       }, prepare: knowStreams)
     connectors = Directory(
-      contents.connectors, meta: meta, gate: features, isShared: index != nil,
+      contents.connectors, meta: meta, isShared: index != nil,
       make: { $0.connector(revision: $1, before: $2, maker: maker) },
       changed: { [cleanups] before, now in
         ledger.replace(before, with: now)
@@ -134,18 +134,18 @@ package final class Catalog: Sendable {
         connectorChanged(before, now)
       }, prepare: knowStreams)
     queries = Directory(
-      contents.queries, meta: meta, gate: features, isShared: index != nil,
+      contents.queries, meta: meta, isShared: index != nil,
       make: { $0.query(.query, revision: $1, before: $2, maker: maker) },
       changed: { before, now in
         registerQuery(before, now)
         queryChanged(before, now)
       }, prepare: knowStreams)
     tokens = Directory(
-      contents.tokens, meta: meta, gate: features, isShared: index != nil,
+      contents.tokens, meta: meta, isShared: index != nil,
       make: { Token($0, revision: $1, before: $2) },
       changed: { [tokenIndex] in tokenIndex.replace($0, with: $1) })
     inboxes = Directory(
-      contents.inboxes, meta: meta, gate: features, isShared: index != nil,
+      contents.inboxes, meta: meta, isShared: index != nil,
       make: { Inbox($0, revision: $1, before: $2) }, changed: { ledger.replace($0, with: $1) },
       prepare: knowStreams)
     registerStoredEntries(in: index, registerQuery)

@@ -2,43 +2,39 @@
 import Wire
 
 /// The reason that the catalog could not be loaded: a store failure or a corrupt document.
-public enum CatalogLoadError: Error, Sendable {
+package enum CatalogLoadError: Error, Sendable {
   case store(MetaError)
+  /// The store has this format version, which is above `StoreFormat.latest`.
+  case newerFormat(Int)
   /// A document that this version cannot read.
   case document(key: String, reason: String)
 }
 
 /// The resource that a shard belongs to, under the name that clients use.
-public enum ShardName: Sendable, Equatable {
+package enum ShardName: Sendable, Equatable {
   case shard(stream: String, index: Int)
   case journal(subscription: String)
   case checkpoints(connector: String)
   case log(connector: String)
+  /// The journal of a query, view or table.
+  case query(ContinuousQuery.Kind, name: String)
 
-  public var stream: String? { if case .shard(let stream, _) = self { stream } else { nil } }
-  public var index: Int? { if case .shard(_, let index) = self { index } else { nil } }
-  public var subscription: String? { if case .journal(let name) = self { name } else { nil } }
-  public var connector: String? {
+  package var stream: String? { if case .shard(let stream, _) = self { stream } else { nil } }
+  package var index: Int? { if case .shard(_, let index) = self { index } else { nil } }
+  package var subscription: String? { if case .journal(let name) = self { name } else { nil } }
+  package var connector: String? {
     switch self {
-    case .checkpoints(let name), .log(let name): query == nil ? name : nil
-    case .shard, .journal: nil
+    case .checkpoints(let name), .log(let name): name
+    case .shard, .journal, .query: nil
     }
   }
 
-  /// The journal of a query or view, which has a connector's checkpoint format. A new case would break exhaustive
-  /// switches, so its name is `KIND/NAME`, which no connector can have.
-  static func journal(of kind: ContinuousQuery.Kind, _ name: String) -> ShardName {
-    .checkpoints(connector: "\(kind.rawValue)/\(name)")
-  }
-
   package var query: (kind: ContinuousQuery.Kind, name: String)? {
-    guard case .checkpoints(let text) = self else { return nil }
-    let parts = text.split(separator: "/").map(String.init)
-    return parts.count == 2 ? ContinuousQuery.Kind(rawValue: parts[0]).map { ($0, parts[1]) } : nil
+    if case .query(let kind, let name) = self { (kind, name) } else { nil }
   }
 }
 
-public struct CatalogContents: Sendable {
+package struct CatalogContents: Sendable {
   var streams: [(document: StoredStream, revision: Revision)] = []
   var subscriptions: [(document: StoredSubscription, revision: Revision)] = []
   var connectors: [(document: StoredConnector, revision: Revision)] = []
@@ -48,8 +44,9 @@ public struct CatalogContents: Sendable {
   var shardIDs = ShardIDBlock()
   /// Whether a server has ever started on the store.
   package private(set) var hasEpoch = false
-  /// The features that the store is marked with, and the revisions of their markers.
-  package var features: [Feature: Revision] = [:]
+  /// Nil if the catalog has no entry for it.
+  package private(set) var format: StoreFormat?
+  package var flags: Set<StoreLayout.Flag> = []
 
   /// The buckets of the metadata store that make up the catalog.
   package static let buckets = [
@@ -58,7 +55,7 @@ public struct CatalogContents: Sendable {
   ]
 
   /// Reads every document. Blocks the calling thread.
-  public static func load(_ meta: any MetaStore) throws(CatalogLoadError) -> CatalogContents {
+  package static func load(_ meta: any MetaStore) throws(CatalogLoadError) -> CatalogContents {
     try load { bucket throws(MetaError) in try meta.list(bucket) }
   }
 
@@ -66,22 +63,15 @@ public struct CatalogContents: Sendable {
     _ list: (String) throws(MetaError) -> [MetaRecord]
   ) throws(CatalogLoadError) -> CatalogContents {
     var contents = CatalogContents()
-    // An unknown feature is reported first, because it can make documents unreadable.
-    for record in try records(in: Feature.bucket, list) {
-      guard let name = Feature.name(ofKey: record.key) else { continue }
-      guard let feature = Feature(rawValue: name) else {
-        throw .document(key: record.key, reason: Feature.describeUnknown(name))
-      }
-      contents.features[feature] = record.revision
-    }
+    // A newer format is reported first, because it can make documents unreadable.
+    contents.format = try StoreFormat.find(in: records(in: StoreFormat.bucket, list))
     contents.streams = try documents(list)
     contents.subscriptions = try documents(list)
     contents.connectors = try documents(list)
     contents.queries = try documents(list)
     contents.tokens = try documents(list)
     contents.inboxes = try documents(list)
-    for record in try records(in: ShardIDBlock.bucket, list)
-    where Feature.name(ofKey: record.key) == nil {
+    for record in try records(in: ShardIDBlock.bucket, list) where record.key != StoreFormat.key {
       guard let value = UInt64(String(decoding: record.value, as: UTF8.self)) else {
         throw .document(key: record.key, reason: "the value is not a number")
       }
@@ -90,7 +80,7 @@ public struct CatalogContents: Sendable {
         contents.shardIDs = ShardIDBlock(
           next: value, end: value, revision: record.revision)
       case epochKey: contents.hasEpoch = true  // `claimEpoch` reads it again.
-      default: throw .document(key: record.key, reason: "unknown counter")
+      default: if let flag = StoreLayout.Flag(rawValue: record.key) { contents.flags.insert(flag) }
       }
     }
     return contents
@@ -120,20 +110,22 @@ public struct CatalogContents: Sendable {
   }
 
   /// The shards of streams, subscriptions, connectors, queries and views; the log may drop all others.
-  public var liveShards: Set<ShardID> {
+  package var liveShards: Set<ShardID> {
     Set(streams.flatMap(\.document.shards)).union(subscriptions.map(\.document.journal))
       .union(connectors.flatMap { [$0.document.journal, $0.document.log] })
       .union(querySummaries.map(\.journal))
   }
 
   /// An exclusive upper bound on all shard IDs that have been allocated.
-  public var shardsBelow: ShardID { ShardID(shardIDs.end) }
+  package var shardsBelow: ShardID { ShardID(shardIDs.end) }
+
+  package var hasTieredStreams: Bool { streams.contains { $0.document.spec.tier != nil } }
 
   /// Whether the catalog contains any token.
-  public var hasTokens: Bool { !tokens.isEmpty }
+  package var hasTokens: Bool { !tokens.isEmpty }
 
   /// The resource that each shard belongs to.
-  public var shardNames: [ShardID: ShardName] {
+  package var shardNames: [ShardID: ShardName] {
     var names: [ShardID: ShardName] = [:]
     for (name, shards, _) in summaries {
       for (index, id) in shards.enumerated() { names[id] = .shard(stream: name, index: index) }
@@ -145,22 +137,22 @@ public struct CatalogContents: Sendable {
       names[journal] = .checkpoints(connector: name)
       names[log] = .log(connector: name)
     }
-    for (kind, name, journal) in querySummaries { names[journal] = .journal(of: kind, name) }
+    for (kind, name, journal) in querySummaries { names[journal] = .query(kind, name: name) }
     return names
   }
 
   /// The name, shards and settings of each stream, for offline tools.
-  public var summaries: [(name: String, shards: [ShardID], spec: StreamSpec)] {
+  package var summaries: [(name: String, shards: [ShardID], spec: StreamSpec)] {
     streams.map { ($0.document.name, $0.document.shards, $0.document.spec) }
   }
 
   /// The name, journal and stream of each subscription, for offline tools.
-  public var subscriptionSummaries: [(name: String, journal: ShardID, stream: String)] {
+  package var subscriptionSummaries: [(name: String, journal: ShardID, stream: String)] {
     subscriptions.map { ($0.document.name, $0.document.journal, $0.document.spec.stream) }
   }
 
   /// The name and shards of each connector, for offline tools.
-  public var connectorSummaries: [(name: String, journal: ShardID, log: ShardID)] {
+  package var connectorSummaries: [(name: String, journal: ShardID, log: ShardID)] {
     connectors.map { ($0.document.name, $0.document.journal, $0.document.log) }
   }
 

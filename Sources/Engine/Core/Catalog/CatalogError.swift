@@ -2,28 +2,28 @@
 import Wire
 
 /// Identifies one revision of one incarnation of a name. The HTTP API uses it as the ETag.
-public struct EntryVersion: Sendable, Equatable {
-  public var incarnation: UInt64
-  public var revision: Revision
-  public init(incarnation: UInt64, revision: Revision) {
+package struct EntryVersion: Sendable, Equatable {
+  package var incarnation: UInt64
+  package var revision: Revision
+  package init(incarnation: UInt64, revision: Revision) {
     self.incarnation = incarnation
     self.revision = revision
   }
 }
 
 /// The resources that use a stream: the first `namesMax` names and the total count.
-public struct StreamUsers: Sendable, Equatable {
-  public static let namesMax = 10
-  public var names: [String]
-  public var count: Int
-  public init(_ all: [String]) {
+package struct StreamUsers: Sendable, Equatable {
+  package static let namesMax = 10
+  package var names: [String]
+  package var count: Int
+  package init(_ all: [String]) {
     names = Array(all.prefix(Self.namesMax))
     count = all.count
   }
 }
 
 /// The reason that a catalog operation failed. Fields have their dotted request names, such as `delivery.url`.
-public enum CatalogError: Error, Sendable, Equatable {
+package enum CatalogError: Error, Sendable, Equatable {
   case notFound
   /// The name is in use, and the request was create-only.
   case alreadyExists
@@ -37,6 +37,8 @@ public enum CatalogError: Error, Sendable, Equatable {
   case missing(field: String)
   /// This field is invalid in combination with the others.
   case invalid(field: String, reason: String)
+  /// A stream has the name that a view needs, or the reverse. The value is a complete message.
+  case nameInUse(String)
   /// The stream that this field names does not exist.
   case noStream(String, field: String)
   /// The stream cannot be deleted while these resources use it.
@@ -49,14 +51,13 @@ public enum CatalogError: Error, Sendable, Equatable {
   case lastAdmin
   /// A limit in `CatalogLimits` would be exceeded.
   case limit(String)
+  /// Another store has taken over the bucket, so a new stream cannot have initial content.
+  case storeReplaced
   case failed(String, applied: Applied)
   case stopping
 }
 
 extension CatalogError {
-  /// The field of the `.invalid` error for a name that a stream has and a view needs, or the reverse.
-  package static let nameField = "(name)"
-
   package init(_ error: MetaError) {
     switch error {
     case .conflict: self = .failed("the catalog was modified concurrently", applied: .no)

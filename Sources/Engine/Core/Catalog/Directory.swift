@@ -12,13 +12,7 @@ package protocol DirectoryDocument: Sendable, Equatable {
   /// Distinguishes this entry from all earlier and later ones with the same name.
   var incarnation: UInt64 { get }
   var encoded: [UInt8] { get }
-  /// The gated features that the entry uses. `FeatureGate` enables them before the entry is written.
-  var features: Set<Feature> { get }
   init(name: String, decoding bytes: [UInt8]) throws(CatalogLoadError)
-}
-
-extension DirectoryDocument {
-  package var features: Set<Feature> { [] }
 }
 
 /// The in-memory form of a catalog entry. It is immutable, so each change creates a new object.
@@ -81,7 +75,6 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
   private let state: Mutex<State>
   private let queue = PerNameQueue()
   package let meta: any MetaStore
-  package let gate: FeatureGate
   package let make: Maker
   private let changed: Watcher
   private let prepare: Preparation
@@ -90,13 +83,12 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
 
   /// `changed` is not called for the entries in `stored`.
   init(
-    _ stored: [(document: Document, revision: Revision)], meta: any MetaStore, gate: FeatureGate,
+    _ stored: [(document: Document, revision: Revision)], meta: any MetaStore,
     isShared: Bool, make: @escaping Maker, changed: @escaping Watcher,
     prepare: @escaping Preparation = { $1(nil) }
   ) {
     self.isShared = isShared
     self.meta = meta
-    self.gate = gate
     self.make = make
     self.changed = changed
     self.prepare = prepare
@@ -106,7 +98,6 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
       let entry = make(document, revision, nil)
       initial.entries[entry.name] = entry
       initial.highestIncarnation = max(initial.highestIncarnation, entry.incarnation)
-      gate.count(from: [], to: document.features)
     }
     initial.names = NameList(initial.entries.keys)
     state = Mutex(initial)
@@ -176,7 +167,6 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
       state.entries.shrinkIfSparse()
       state.highestIncarnation = max(state.highestIncarnation, now?.incarnation ?? 0)
     }
-    gate.count(from: before?.document.features ?? [], to: now?.document.features ?? [])
     changed(before, now)
   }
 }

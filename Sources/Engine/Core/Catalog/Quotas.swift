@@ -3,23 +3,25 @@ import Synchronization
 import Wire
 
 /// A kind of limit. The raw value is its name in requests.
-public enum LimitKind: String, CaseIterable, Sendable {
+package enum LimitKind: String, CaseIterable, Sendable {
   case requestsPerSecond = "requests_per_second"
   /// Applies separately to request bodies and to response bodies.
   case bytesPerSecond = "bytes_per_second"
   case liveConnections = "live_connections"
   case streams
   case storedBytes = "stored_bytes"
+  /// The number of queries and views.
+  case queries
 
-  public var isBytes: Bool { self == .bytesPerSecond || self == .storedBytes }
+  package var isBytes: Bool { self == .bytesPerSecond || self == .storedBytes }
   /// The limits that a stream can have. They apply to appends.
-  public static let ofStreams: [LimitKind] = [.requestsPerSecond, .bytesPerSecond, .storedBytes]
+  package static let ofStreams: [LimitKind] = [.requestsPerSecond, .bytesPerSecond, .storedBytes]
 }
 
 /// A kind that is absent is unlimited.
-public typealias Limits = [LimitKind: Int]
+package typealias Limits = [LimitKind: Int]
 /// A nil value removes the limit.
-public typealias LimitChanges = [LimitKind: Int?]
+package typealias LimitChanges = [LimitKind: Int?]
 
 extension Limits {
   mutating func patch(_ changes: Field<LimitChanges>) {
@@ -27,7 +29,7 @@ extension Limits {
     for (kind, max) in changes { self[kind] = max }
   }
 
-  /// Adds the limits to a stored document. Without limits, the field is omitted, as in earlier versions.
+  /// Adds the limits to a stored document. Without limits, the field is omitted.
   func store(in document: inout JSONValue) {
     guard !isEmpty, case .object(var members) = document else { return }
     let limits = LimitKind.allCases.compactMap { kind in
@@ -37,7 +39,6 @@ extension Limits {
     document = .object(members)
   }
 
-  /// Ignores the kinds of limits that only a later version knows.
   init(in reader: StoredFields) throws(CatalogLoadError) {
     self = [:]
     guard let stored = reader["limits"], !stored.isNull else { return }
@@ -63,14 +64,13 @@ extension FieldDifferences {
 
 /// The limits of a token or stream and their usage on this node. The usage is shared by all event loops and by later
 /// revisions of the token or stream.
-public struct Quota: Sendable {
-  public enum Subject: Sendable, Equatable {
+package struct Quota: Sendable {
+  package enum Subject: Sendable, Equatable {
     case token(String)
     case stream(String)
   }
-  public let subject: Subject
-  public let limits: Limits
-  package let queriesMax: Int?
+  package let subject: Subject
+  package let limits: Limits
   let use: Use
 
   final class Use: Sendable {
@@ -104,19 +104,18 @@ public struct Quota: Sendable {
 
   /// Returns nil if there are no limits.
   /// - Parameter before: The quota of the previous revision, whose usage is carried over.
-  init?(_ limits: Limits, of subject: Subject, before: Quota?, queriesMax: Int? = nil) {
-    guard !limits.isEmpty || queriesMax != nil else { return nil }
-    self.queriesMax = queriesMax
+  init?(_ limits: Limits, of subject: Subject, before: Quota?) {
+    guard !limits.isEmpty else { return nil }
     self.subject = subject
     self.limits = limits
     use = before?.use ?? Use()
   }
 
   /// A rejection: the limit that was reached, its value, and how long to wait before retrying.
-  public struct Refusal: Error, Equatable {
-    public var limit: LimitKind
-    public var max: Int
-    public var wait: Duration
+  package struct Refusal: Error, Equatable {
+    package var limit: LimitKind
+    package var max: Int
+    package var wait: Duration
   }
 
   // MARK: Rates
@@ -127,7 +126,7 @@ public struct Quota: Sendable {
   ///   - readsMuch: Whether the response may be large.
   ///   - isComing: Whether to check the limits without counting, for a request whose body has not arrived.
   ///   - now: The monotonic time.
-  public func admit(
+  package func admit(
     bytes: Int, readsMuch: Bool, isComing: Bool = false, at now: Duration
   ) throws(Refusal) {
     try use.state.withLock { state throws(Refusal) in
@@ -154,7 +153,7 @@ public struct Quota: Sendable {
 
   /// Counts a chunk of a streamed request body.
   /// - Returns: How long to pause before reading more, or nil to continue.
-  public func received(_ bytes: Int, at now: Duration) -> Duration? {
+  package func received(_ bytes: Int, at now: Duration) -> Duration? {
     guard let max = limits[.bytesPerSecond] else { return nil }
     let rate = TokenBucket.Rate(perSecond: max)
     return use.state.withLock { state in
@@ -164,13 +163,13 @@ public struct Quota: Sendable {
   }
 
   /// Counts a chunk of a response body.
-  public func answered(_ bytes: Int, at now: Duration) {
+  package func answered(_ bytes: Int, at now: Duration) {
     guard let max = limits[.bytesPerSecond] else { return }
     use.state.withLock { $0.sent.take(bytes, of: .init(perSecond: max), at: now) }
   }
 
   /// Returns how long a live response must pause before it sends more, or nil to continue.
-  public func rest(at now: Duration) -> Duration? {
+  package func rest(at now: Duration) -> Duration? {
     guard let max = limits[.bytesPerSecond] else { return nil }
     return use.state.withLock { $0.sent.wait(of: .init(perSecond: max), at: now) }
   }
@@ -178,7 +177,7 @@ public struct Quota: Sendable {
   // MARK: Live connections
 
   /// Counts a live connection. Call `leave` when it closes.
-  public func enter() throws(Refusal) {
+  package func enter() throws(Refusal) {
     try use.state.withLock { state throws(Refusal) in
       if let max = limits[.liveConnections], state.live >= max {
         throw Refusal(limit: .liveConnections, max: max, wait: .seconds(1))
@@ -187,21 +186,21 @@ public struct Quota: Sendable {
     }
   }
 
-  public func leave() { use.state.withLock { $0.live -= 1 } }
+  package func leave() { use.state.withLock { $0.live -= 1 } }
 
   // MARK: Remaining quota
 
   /// The remaining quota of one limit. If `left` is zero, `wait` is the time until more is available.
-  public struct Rest: Sendable, Equatable {
-    public var limit: LimitKind
-    public var isOfAnswers = false
-    public var max: Int
-    public var left: Int
-    public var wait = Duration.zero
+  package struct Rest: Sendable, Equatable {
+    package var limit: LimitKind
+    package var isOfAnswers = false
+    package var max: Int
+    package var left: Int
+    package var wait = Duration.zero
   }
 
   /// Returns the remaining quota of the rate limits and the connection limit.
-  public func rests(at now: Duration) -> [Rest] {
+  package func rests(at now: Duration) -> [Rest] {
     use.state.withLock { state in
       var rests: [Rest] = []
       func add(_ kind: LimitKind, isOfAnswers: Bool = false, _ bucket: inout TokenBucket) {

@@ -4,7 +4,7 @@ import Wire
 
 extension Quota {
   /// A reservation of bytes, of a stream name or of a query for one request. Releasing the object ends the reservation.
-  public final class Hold: Sendable {
+  package final class Hold: Sendable {
     private let use: Use
     private let bytes: Int
     private let stream: String?
@@ -64,7 +64,7 @@ extension Scopes {
 extension Engine {
   /// Reserves one of the token's `streams` quota for creating `name`. Returns nil if no reservation is needed. The
   /// quota counts every stream that `scopes` can manage, and every other one that the token created.
-  public func holdStream(
+  package func holdStream(
     _ name: String, _ quota: Quota, _ scopes: Scopes
   ) throws(Quota.Refusal) -> Quota.Hold? {
     try StorageLimit(.streams, of: quota, self)?.holdStream(name, scopes)
@@ -78,7 +78,7 @@ extension Engine {
         query.kind != .table
           && query.createdBy.map { $0 == token } ?? scopes.allow(.manageQueries, on: query.name)
       }
-      guard count + state.newQueries < quota.queriesMax ?? .max else { return nil }
+      guard count + state.newQueries < quota.limits[.queries] ?? .max else { return nil }
       state.newQueries += 1
       return Quota.Hold(quota.use, queries: 1)
     }
@@ -86,7 +86,7 @@ extension Engine {
 
   /// Reserves `bytes` of the stream's `stored_bytes` limit for an append. Returns nil if the stream has no such limit.
   /// The limit is exact on a single server. In a cluster, the sizes of remote shards may be a second old.
-  public func holdRoom(
+  package func holdRoom(
     for bytes: Int, in stream: Stream, on executor: any Executor
   ) throws(Quota.Refusal) -> Quota.Hold? {
     try StorageLimit(.storedBytes, of: stream.quota, self)?.hold(bytes, in: stream, on: executor)
@@ -119,14 +119,14 @@ extension Engine {
   }
 
   /// Rejects an append before its body arrives if `stream` is full. In a cluster, only `holdRoom` checks the limit.
-  public func checkRoom(in stream: Stream) throws(Quota.Refusal) {
+  package func checkRoom(in stream: Stream) throws(Quota.Refusal) {
     try StorageLimit(.storedBytes, of: stream.quota, self)?.checkNotFull(stream)
   }
 
   /// Counts `bytes` against the token's `stored_bytes` limit, which covers all streams that `scopes` can append to, the
   /// token's forks, and the output and state of its queries and views. Their size is measured once a second, or every
   /// 10 seconds in a cluster, where that requires calls to other nodes.
-  public func countStored(
+  package func countStored(
     _ bytes: Int, _ quota: Quota, _ scopes: Scopes, on executor: any Executor
   ) throws(Quota.Refusal) {
     try StorageLimit(.storedBytes, of: quota, self)?.count(bytes, scopes, on: executor)

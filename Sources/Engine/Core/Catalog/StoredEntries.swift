@@ -1,4 +1,4 @@
-// The stored JSON documents of streams, subscriptions and connectors. Later versions may add fields to them.
+// The stored JSON documents of streams, subscriptions and connectors.
 import Wire
 
 package struct StoredStream: DirectoryDocument {
@@ -25,20 +25,6 @@ package struct StoredStream: DirectoryDocument {
 
   /// The first shard's ID, which is unique because shard IDs are never reused.
   package var incarnation: UInt64 { shards[0].rawValue }
-
-  package var features: Set<Feature> {
-    var features = (view?.features ?? []).union(spec.lifecycle.features)
-    if erasures?.openCascades.ids.isEmpty == false { features.insert(.stateErasure) }
-    if spec.tier != nil { features.insert(.tiering) }
-    if erasures != nil { features.insert(.erasure) }
-    if erasures?.hasRenumberedErasure == true { features.insert(.stateErasure) }
-    if erasures?.pending.contains(where: { !$0.origins.isEmpty }) == true {
-      features.insert(.stateErasure)
-    }
-    if table != nil { features.insert(.tables) }
-    if table?.spec.erasures.pending.isEmpty == false { features.insert(.stateErasure) }
-    return features
-  }
 
   /// - Parameter before: The stream's previous revision, whose shards and journal are carried over.
   func stream(revision: Revision, before: Stream?, maker: ShardFactory, schedule: ExpirySchedule)
@@ -209,21 +195,6 @@ package struct StoredSubscription: DirectoryDocument {
   /// The journal's ID, which is unique because shard IDs are never reused.
   package var incarnation: UInt64 { journal.rawValue }
 
-  package var features: Set<Feature> {
-    var features: Set<Feature> = []
-    if spec.isDeletedWithStream { features.insert(.automaticCleanup) }
-    if !spec.cleanup.isEmpty { features.insert(.stateErasure) }
-    if spec.delay != nil { features.insert(.delay) }
-    if spec.rowsOf != nil { features.insert(.tables) }
-    if spec.stream == ResourceName.webhookEventsStream { features.insert(.webhookEvents) }
-    if spec.filter != nil { features.insert(.filters) }
-    if spec.webhook?.credentials.isEmpty == false { features.insert(.webhookAuth) }
-    if let webhook = spec.webhook, webhook.isPublicOnly || !webhook.forwardedHeaders.isEmpty {
-      features.insert(.webhookEndpoints)
-    }
-    return features
-  }
-
   func subscription(
     revision: Revision, journal: Shard, local: SubscriptionLocalState?
   ) -> Subscription {
@@ -266,8 +237,6 @@ package struct StoredSubscription: DirectoryDocument {
       document["dismissed_failed"] = .integer(Int64(spec.dismissed.failed))
     }
     if let delay = spec.delay { document["delay_ms"] = .integer(delay.milliseconds) }
-    // No stream has the incarnation 0, so an earlier release cannot resume or change the subscription.
-    if !features.isEmpty { document.gate(with: ["stream_incarnation": "0", "state": "paused"]) }
     return Array(JSONValue.object(document).text().utf8)
   }
 
@@ -414,18 +383,6 @@ package struct StoredConnector: DirectoryDocument {
   /// The journal's ID, which is unique because shard IDs are never reused.
   package var incarnation: UInt64 { journal.rawValue }
 
-  package var features: Set<Feature> {
-    let (sink, streams) = (spec.settings["sink"], spec.settings["streams"]?.asArray ?? [])
-    var features: Set<Feature> = sink.flatMap { FilterSpec(in: $0) } == nil ? [] : [.filters]
-    if spec.deadLetter != nil || sink?["keep_unmatched"] == true
-      || streams.contains(where: { $0["mirror"] == true })
-    {
-      features.insert(.connectorTables)
-    }
-    if !spec.cleanup.isEmpty { features.insert(.stateErasure) }
-    return features
-  }
-
   /// - Parameter before: The connector's previous revision, whose shards are carried over.
   func connector(revision: Revision, before: Connector?, maker: ShardFactory) -> Connector {
     Connector(
@@ -457,13 +414,6 @@ package struct StoredConnector: DirectoryDocument {
     ]
     document.storeCreator(spec.createdBy)
     spec.cleanup.write(into: &document)
-    if !features.isEmpty {
-      // No stream has the incarnation 0, so an earlier release cannot run the connector.
-      let deleted = spec.streams.map {
-        ["name": .string($0.name), "incarnation": "0"] as JSONValue
-      }
-      document.gate(with: ["streams": .array(deleted)])
-    }
     return Array(JSONValue.object(document).text().utf8)
   }
 
@@ -571,8 +521,7 @@ extension StoredFields {
   package init(name: String, parsing bytes: [UInt8]) throws(CatalogLoadError) {
     self.name = name
     do {
-      let stored = try bytes.withUnsafeBytes { raw throws(JSONFault) in try JSONValue.parse(raw) }
-      value = stored.asObject?.ungated.map(JSONValue.object) ?? stored
+      value = try bytes.withUnsafeBytes { raw throws(JSONFault) in try JSONValue.parse(raw) }
     } catch {
       throw .document(key: name, reason: "\(error)")
     }

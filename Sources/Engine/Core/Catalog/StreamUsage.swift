@@ -123,6 +123,7 @@ package final class CatalogLedger: Sendable {
 
   private struct State {
     var shardCount = 0
+    var tieredStreamCount = 0
     var views = NameList()
     var tables = NameList()
     var users: [Use: NameList] = [:]
@@ -151,11 +152,15 @@ package final class CatalogLedger: Sendable {
   /// The number of shards in all streams, excluding those of subscriptions and connectors.
   package var shardCount: Int { state.withLock { $0.shardCount } }
 
+  package var hasTieredStreams: Bool { state.withLock { $0.tieredStreamCount > 0 } }
+
   func replace(_ before: Stream?, with now: Stream?) {
     changes.wrappingAdd(1, ordering: .releasing)
     forks.replace(before, with: now)
     state.withLock { state in
       state.shardCount += (now?.shards.count ?? 0) - (before?.shards.count ?? 0)
+      if before?.spec.tier != nil { state.tieredStreamCount -= 1 }
+      if now?.spec.tier != nil { state.tieredStreamCount += 1 }
       guard let name = (now ?? before)?.name else { return }
       state.setCreator(of: name, .stream, from: before?.spec.createdBy, to: now?.spec.createdBy)
       if before?.table == nil, now?.table != nil { state.tables.insert(name) }

@@ -3,19 +3,19 @@ import Wire
 
 /// A rate limiter that refills at a steady rate. A caller may take more than the bucket holds and leave it in debt, so
 /// that a request larger than the burst is not rejected forever. Times are monotonic.
-public struct TokenBucket: Sendable {
-  public struct Rate: Sendable {
-    public let perSecond: Double
+package struct TokenBucket: Sendable {
+  package struct Rate: Sendable {
+    package let perSecond: Double
     /// The capacity of the bucket.
-    public let burst: Double
+    package let burst: Double
 
-    public init(perSecond: Double, burst: Double) {
+    package init(perSecond: Double, burst: Double) {
       self.perSecond = perSecond
       self.burst = burst
     }
 
     /// Creates a rate with a burst of one second.
-    public init(perSecond: Int) {
+    package init(perSecond: Int) {
       self.init(perSecond: Double(perSecond), burst: Double(perSecond))
     }
   }
@@ -23,10 +23,10 @@ public struct TokenBucket: Sendable {
   /// The tokens that have been taken and not yet refilled.
   private var used = 0.0
   private var asOf = Duration.zero
-  public init() {}
+  package init() {}
 
   /// Returns the available tokens, or a negative number if the bucket is in debt.
-  public mutating func left(of rate: Rate, at now: Duration) -> Double {
+  package mutating func left(of rate: Rate, at now: Duration) -> Double {
     if now > asOf {
       used = max(0, used - (now - asOf) / .seconds(1) * rate.perSecond)
       asOf = now
@@ -35,13 +35,13 @@ public struct TokenBucket: Sendable {
   }
 
   /// Returns the time until `count` tokens are available, or nil if they are available now.
-  public mutating func wait(for count: Double = 1, of rate: Rate, at now: Duration) -> Duration? {
+  package mutating func wait(for count: Double = 1, of rate: Rate, at now: Duration) -> Duration? {
     let missing = count - left(of: rate, at: now)
     return missing > 0 ? .seconds(missing / rate.perSecond) : nil
   }
 
   /// Takes `count` tokens, even if that leaves the bucket in debt.
-  public mutating func take(_ count: Int = 1, of rate: Rate, at now: Duration) {
+  package mutating func take(_ count: Int = 1, of rate: Rate, at now: Duration) {
     _ = left(of: rate, at: now)
     used += Double(count)
   }

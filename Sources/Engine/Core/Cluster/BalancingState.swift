@@ -3,20 +3,14 @@ import NIOCore
 import Synchronization
 import Wire
 
-public struct BalancingSettings: Sendable {
+package struct BalancingSettings: Sendable {
   /// How long a node must be overloaded before a shard is moved.
-  public var maxWait = Duration.seconds(30)
+  package var maxWait = Duration.seconds(30)
   /// How often the nodes are polled.
-  public var interval = Duration.seconds(5)
+  package var interval = Duration.seconds(5)
   /// A node is not overloaded unless it exceeds the mean load by at least this many bytes per second.
-  public var floor = 1 << 20
-  public init() {}
-
-  @available(*, deprecated, renamed: "maxWait")
-  public var patience: Duration {
-    get { maxWait }
-    set { maxWait = newValue }
-  }
+  package var floor = 1 << 20
+  package init() {}
 }
 
 /// The load of a node: the bytes per second that its shards append, plus a fixed cost per request.
@@ -48,11 +42,11 @@ package struct NodeLoad: Sendable, Equatable {
 }
 
 /// A shard that was moved to another node to balance the load.
-public struct MovedShard: Sendable, Equatable {
-  public var stream: String
+package struct MovedShard: Sendable, Equatable {
+  package var stream: String
   /// The shard's index in its stream.
-  public var index: Int
-  public var node: NodeID
+  package var index: Int
+  package var node: NodeID
 
   package init(stream: String, index: Int, node: NodeID) {
     self.stream = stream

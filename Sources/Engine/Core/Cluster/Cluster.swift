@@ -3,29 +3,25 @@ import Synchronization
 import Wire
 
 /// The configuration that makes an Engine a node of a cluster.
-public struct ClusterConfiguration: Sendable {
-  public var node: NodeID
-  public var peers: any PeerNetwork
+package struct ClusterConfiguration: Sendable {
+  package var node: NodeID
+  package var peers: any PeerNetwork
   /// How long a call searches for a shard's owner. It must exceed the time to detect a dead node and take over its
   /// shards.
-  public var maxWait = Duration.seconds(15)
+  package var maxWait = Duration.seconds(15)
   /// The length of an owner's lease. An owner may serve reads for this long after the log last confirmed its ownership.
   /// A new owner waits this long unless the previous one released the shard.
-  public var ownerTerm = Duration.milliseconds(400)
-  public var balancing = BalancingSettings()
+  package var ownerTerm = Duration.milliseconds(400)
+  package var balancing = BalancingSettings()
   /// The details to publish in the store. If nil, the node publishes nothing and does not check for other nodes.
-  public var identity: NodeIdentity?
+  package var identity: NodeIdentity?
   /// Called on every node, from any thread, for each shard that is moved to balance the load.
-  public var moved: @Sendable (MovedShard) -> Void = { _ in }
-  public init(node: NodeID, peers: any PeerNetwork) {
+  package var moved: @Sendable (MovedShard) -> Void = { _ in }
+  /// Returns a further reason that this node must not serve yet, or nil. It is called with each view.
+  package var hold: @Sendable () -> String? = { nil }
+  package init(node: NodeID, peers: any PeerNetwork) {
     self.node = node
     self.peers = peers
-  }
-
-  @available(*, deprecated, renamed: "maxWait")
-  public var patience: Duration {
-    get { maxWait }
-    set { maxWait = newValue }
   }
 }
 
@@ -41,8 +37,6 @@ package final class Cluster: Sendable {
     var watchers: [@Sendable () -> Void] = []
     /// All reachable nodes, including draining ones.
     var present: [NodeID] = []
-    /// The highest peer protocol version that all nodes support.
-    var messages = 1
     var lastView: ClusterView?
   }
   package let node: NodeID
@@ -52,6 +46,7 @@ package final class Cluster: Sendable {
   package let epochs: NodeEpochs
   package let balancing: BalancingSettings
   package let moved: @Sendable (MovedShard) -> Void
+  package let hold: @Sendable () -> String?
   package let stats = BalancingStats()
   package let shards = ShardIndex()
   package let freshness = CatalogFreshness()
@@ -66,6 +61,7 @@ package final class Cluster: Sendable {
     ownerTerm = configuration.ownerTerm
     balancing = configuration.balancing
     moved = configuration.moved
+    hold = configuration.hold
     self.epochs = epochs
     presence = configuration.identity.map { NodePresence(configuration.node, $0, epochs.current) }
   }
@@ -127,17 +123,17 @@ package final class Cluster: Sendable {
 
   /// Applies a view. Returns the watchers to notify, or nil if the placement did not change.
   /// - Parameters:
-  ///   - objection: A reason that this node must not serve with the view.
-  ///   - features: The features in use. A node that lacks one of them owns no shards.
-  ///   - isNews: False when the last view is reapplied, which has no effect if a newer one has arrived.
+  ///   - conflict: A reason that this node must not serve with the view.
+  ///   - isNew: False when the last view is reapplied, which has no effect if a newer one has arrived.
+  ///   - canServe: Whether a node is able to serve the store. Otherwise it owns no shards.
   package func apply(
-    _ view: ClusterView, conflict: String? = nil, features: [String] = [], isNew: Bool = true
+    _ view: ClusterView, conflict: String? = nil, isNew: Bool = true,
+    canServe: (ClusterNode) -> Bool = { _ in true }
   ) -> [@Sendable () -> Void]? {
     state.withLock { state in
       if !isNew, state.lastView != view { return nil }
       state.lastView = view
       state.present = view.nodes.map(\.id)
-      state.messages = view.nodes.map(\.messages).min() ?? 1
       if let conflict {
         defer { state.refusal = conflict }
         return state.refusal == conflict ? nil : state.watchers
@@ -149,9 +145,7 @@ package final class Cluster: Sendable {
         defer { state.refusal = refusal }
         return state.refusal == refusal ? nil : state.watchers
       }
-      let nodes = view.nodes.filter {
-        !$0.isDraining && !$0.isCutOff && $0.features.isSuperset(of: features)
-      }.map(\.id)
+      let nodes = view.nodes.filter { !$0.isDraining && !$0.isCutOff && canServe($0) }.map(\.id)
       if state.refusal == nil, nodes == state.map.nodes { return nil }
       state.refusal = nil
       // A node that has just started owns what the others owned without it.
@@ -190,10 +184,6 @@ package final class Cluster: Sendable {
 
   /// A version number that changes whenever a shard may have moved.
   package var placement: UInt64 { state.withLock { $0.map.serial } }
-
-  /// Whether every node can order a producer's requests. Nodes of version 0.1 cannot, so ordering is off while one is
-  /// present.
-  var supportsOrdering: Bool { state.withLock { $0.messages >= 2 } }
 
   /// The error for a producer's request until the first view arrives. If the request waited for its owners instead, it
   /// would reach them without ordering information.

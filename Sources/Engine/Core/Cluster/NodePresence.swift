@@ -4,12 +4,12 @@ import Synchronization
 import Wire
 
 /// The details that a serving node publishes in the store, for nodes that cannot reach it by gossip.
-public struct NodeIdentity: Sendable, Equatable {
+package struct NodeIdentity: Sendable, Equatable {
   /// The node's gossip address.
-  public var gossip: String
+  package var gossip: String
   /// A fingerprint of the cluster key, which reveals nothing about the key.
-  public var keyMark: String
-  public init(gossip: String, keyMark: String) {
+  package var keyMark: String
+  package init(gossip: String, keyMark: String) {
     self.gossip = gossip
     self.keyMark = keyMark
   }

@@ -10,7 +10,7 @@ package enum PeerCall: Sendable {
   case read(from: Offset, bytesMax: Int)
   case find(Timestamp)
   case claimProducer(String, epoch: UInt64)
-  case rememberedKeys(KeyPage.Request?)
+  case rememberedKeys(KeyPage.Request)
   case claimKey(String, BodyDigest, by: UInt64)
   case settleKey(String, BodyDigest, KeyOutcome, by: UInt64)
   case status
@@ -60,7 +60,7 @@ package enum PeerCall: Sendable {
       buffer.writePeer(number: epoch)
     case .rememberedKeys(let request):
       name(6)
-      request?.write(into: &buffer)
+      request.write(into: &buffer)
     case .claimKey(let key, let digest, let claimant):
       name(7)
       buffer.writePeer(key)
@@ -145,8 +145,6 @@ package enum PeerCall: Sendable {
 }
 
 extension AppendCondition {
-  /// Version 0.1 understands only the values 0 and 1. `ClusterNode.messages` shows whether a node understands the
-  /// others.
   fileprivate func writeOrder(into buffer: inout ByteBuffer) {
     switch order {
     case nil: buffer.writeInteger(UInt8(refusesGap ? 1 : 0))

@@ -5,20 +5,20 @@
 import NIOCore
 import Wire
 
-public enum PeerError: Error, Sendable, Equatable {
+package enum PeerError: Error, Sendable, Equatable {
   /// The message was not delivered, so it had no effect.
   case unreachable(String)
   /// The message was sent but got no response, so its outcome is unknown.
   case lost(String)
 
-  public var reason: String {
+  package var reason: String {
     switch self {
     case .unreachable(let reason), .lost(let reason): reason
     }
   }
 
   /// Whether the call may be retried on any node: either it had no effect, or it is idempotent.
-  public func allowsAnother(ofRepeatable isIdempotent: Bool) -> Bool {
+  package func allowsAnother(ofRepeatable isIdempotent: Bool) -> Bool {
     switch self {
     case .unreachable: true
     case .lost: isIdempotent
@@ -26,7 +26,7 @@ public enum PeerError: Error, Sendable, Equatable {
   }
 }
 
-public protocol PeerNetwork: AnyObject, Sendable {
+package protocol PeerNetwork: AnyObject, Sendable {
   /// Sends `message` to `node`, where `PeerHost.answer` handles it. Replies exactly once on `executor`, within `time`.
   func call(
     _ node: NodeID, _ message: ByteBuffer, within time: Duration, on executor: any Executor,
@@ -40,21 +40,21 @@ public protocol PeerNetwork: AnyObject, Sendable {
   ) -> PeerStream
 }
 
-public enum PeerEvent: Sendable {
+package enum PeerEvent: Sendable {
   case message(ByteBuffer)
   /// The stream has ended. The error is nil if the sender ended it normally.
   case ended(PeerError?)
 }
 
 /// A handle for cancelling a stream of messages. Messages that are in flight may still arrive after `cancel`.
-public struct PeerStream: Sendable {
+package struct PeerStream: Sendable {
   private let cancelStream: @Sendable () -> Void
-  public init(cancel: @escaping @Sendable () -> Void) { cancelStream = cancel }
-  public func cancel() { cancelStream() }
+  package init(cancel: @escaping @Sendable () -> Void) { cancelStream = cancel }
+  package func cancel() { cancelStream() }
 }
 
 /// Handles messages from other nodes. The transport must have authenticated the sender.
-public protocol PeerHost: AnyObject, Sendable {
+package protocol PeerHost: AnyObject, Sendable {
   /// Handles a message from `PeerNetwork.call`, and replies on `executor`.
   func answer(
     _ message: ByteBuffer, on executor: any Executor,

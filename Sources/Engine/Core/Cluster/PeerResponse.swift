@@ -20,7 +20,6 @@ package enum PeerResponse {
   package static func failed(_ error: AppendError, of shard: Shard? = nil) -> ByteBuffer {
     var buffer = ByteBuffer(integer: PeerResponseKind.failed.rawValue)
     error.write(into: &buffer)
-    // Version 0.1 neither writes nor reads this field.
     if error.isForWantOfRoom, let shard { buffer.writePeer(shard.roomAt) }
     return buffer
   }
@@ -78,7 +77,6 @@ extension Appended {
   package func write(into buffer: inout ByteBuffer) {
     buffer.writePeer(offsets)
     buffer.writeInteger(UInt8(isDuplicate ? 1 : 0))
-    // Earlier releases neither write nor read the remaining fields.
     guard finalTail != nil || highestSequence != nil else { return }
     buffer.writePeer(optional: finalTail) { $0.writePeer($1) }
     buffer.writePeer(optional: highestSequence) { $0.writePeer(number: $1) }
@@ -144,13 +142,13 @@ extension ShardStatus {
     writeClosed(into: &buffer)
   }
 
-  /// This field follows all other fields of a response, because earlier releases neither write nor read it.
+  /// This field follows all other fields of a response.
   private func writeClosed(into buffer: inout ByteBuffer) {
     buffer.writeInteger(UInt8(summary.isClosed ? 1 : 0))
   }
 
   private mutating func readClosed(_ reader: inout PeerReader) throws(PeerDecodingError) {
-    if reader.buffer.readableBytes > 0 { summary.isClosed = try reader.byte() == 1 }
+    summary.isClosed = try reader.byte() == 1
   }
 
   init(_ reader: inout PeerReader) throws(PeerDecodingError) {
@@ -206,7 +204,7 @@ extension FrameChunk {
 extension AppendError {
   /// Writes a tag followed by the error's details. The tags must not change, because versions are mixed during an
   /// upgrade.
-  func write(into buffer: inout ByteBuffer) {
+  package func write(into buffer: inout ByteBuffer) {
     func put(_ name: UInt8, _ numbers: UInt64...) {
       buffer.writeInteger(name)
       for number in numbers { buffer.writePeer(number: number) }
@@ -233,10 +231,17 @@ extension AppendError {
     case .unavailable(let reason, let applied):
       put(17, applied.number)
       buffer.writePeer(reason)
+    case .closed(let tail): put(18, tail.rawValue)
+    case .streamSequenceStale: put(19)
+    case .epochStartsAboveZero: put(20)
+    case .storeReplaced: put(21)
+    case .bucket(let reason):
+      put(22)
+      buffer.writePeer(reason)
     }
   }
 
-  init(_ reader: inout PeerReader) throws(PeerDecodingError) {
+  package init(_ reader: inout PeerReader) throws(PeerDecodingError) {
     switch try reader.byte() {
     case 1: self = .tailMoved(tail: try reader.offset())
     case 2: self = .sequenceReused
@@ -259,6 +264,11 @@ extension AppendError {
     case 17:
       let applied = try Applied(number: reader.number())
       self = .unavailable(try reader.text(), applied: applied)
+    case 18: self = .closed(tail: try reader.offset())
+    case 19: self = .streamSequenceStale
+    case 20: self = .epochStartsAboveZero
+    case 21: self = .storeReplaced
+    case 22: self = .bucket(try reader.text())
     default: throw PeerDecodingError()
     }
   }
@@ -285,12 +295,13 @@ extension Applied {
 
 extension LogError {
   /// Converts an owner's error for a reader.
-  public init(_ error: AppendError) {
+  package init(_ error: AppendError) {
     switch error {
     case .gone: self = .gone
     case .diskFull: self = .full
     case .device(let reason, _): self = .device(reason)
     case .unavailable(let reason, _): self = .lost(reason)
+    case .bucket(let reason): self = .bucket(reason)
     default: self = .lost("\(error)")
     }
   }

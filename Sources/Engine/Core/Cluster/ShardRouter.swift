@@ -28,12 +28,6 @@ package struct ShardRouter: Sendable {
     if condition.order != nil, let refusal = cluster.orderingError {
       return executor.execute { reply(.failure(refusal)) }
     }
-    let condition =
-      condition.order == nil || cluster.supportsOrdering
-      ? condition
-      : AppendCondition(
-        expectedTail: condition.expectedTail, refusesGap: condition.refusesGap,
-        deadline: condition.deadline)
     let draft = RetryableDraft(draft)
     var call = OwnerCall<Appended>(
       shard: shard, isIdempotent: false,

@@ -27,7 +27,6 @@ package enum FeedEvent: Sendable {
       buffer.writePeer(earliest)
     case .gone: buffer.writeInteger(UInt8(2))
     case .unreadable(let tail):
-      // A node of version 0.1.0 does not know this event, and retries after a backoff.
       buffer.writeInteger(UInt8(3))
       buffer.writePeer(tail)
     case .closed(let tail):
@@ -146,6 +145,7 @@ package final class TailFeed {
         feed.read()
       case .success(.failed(.gone)), .failure(.gone): feed.end(.gone)
       case .success(.failed(.lost)) where feed.engine.isTiered(feed.shard),
+        .success(.failed(.bucket)),
         .success(.failed(.damaged)), .success(.failed(.device)):
         feed.end(.unreadable(tail: feed.shard.tail))
       case .success(.beyondTail), .success(.failed), .failure: feed.end(.moved)

@@ -2,7 +2,7 @@
 import NIOCore
 import Wire
 
-/// Tells another node a shard's new earliest offset. Nodes of version 0.1 ignore it.
+/// Tells another node a shard's new earliest offset.
 package struct TrimNotification {
   package var shard: ShardID
   package var earliest: Offset

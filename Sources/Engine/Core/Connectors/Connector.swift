@@ -2,24 +2,24 @@
 import Synchronization
 import Wire
 
-public struct ConnectorSpec: Sendable, Equatable {
+package struct ConnectorSpec: Sendable, Equatable {
   /// A reference to one incarnation of a stream.
-  public struct Use: Sendable, Equatable {
-    public var name: String
-    public var incarnation: UInt64
-    public init(name: String, incarnation: UInt64) {
+  package struct Use: Sendable, Equatable {
+    package var name: String
+    package var incarnation: UInt64
+    package init(name: String, incarnation: UInt64) {
       self.name = name
       self.incarnation = incarnation
     }
   }
   /// The streams that the connector reads or appends to, without duplicates. Each is bound when it is first named.
-  public var streams: [Use]
+  package var streams: [Use]
   /// The settings that the IO module interprets. The Engine only stores them.
-  public var settings: JSONValue
-  /// The name of the token that created the connector. Nil if authentication was off, or before version 0.3.
+  package var settings: JSONValue
+  /// The name of the token that created the connector. Nil if that is unknown.
   package var createdBy: String?
   package var cleanup = JournalCleanup()
-  public init(streams: [Use], settings: JSONValue) {
+  package init(streams: [Use], settings: JSONValue) {
     self.streams = streams
     self.settings = settings
   }
@@ -29,16 +29,16 @@ public struct ConnectorSpec: Sendable, Equatable {
 }
 
 /// One revision of a connector. A change creates a new object that shares the journal and the log.
-public final class Connector: Sendable {
-  public let name: String
-  public let spec: ConnectorSpec
-  public let createdAt: Timestamp
+package final class Connector: Sendable {
+  package let name: String
+  package let spec: ConnectorSpec
+  package let createdAt: Timestamp
   /// The revision of the catalog entry, which is part of the ETag.
-  public let revision: Revision
+  package let revision: Revision
   /// The shard that stores the connector's checkpoints. It belongs to no stream and is deleted with the connector.
-  public let journal: Shard
+  package let journal: Shard
   /// A hidden one-shard stream that stores the connector's log lines. It is deleted with the connector.
-  public let log: Stream
+  package let log: Stream
 
   init(
     name: String, spec: ConnectorSpec, createdAt: Timestamp, revision: Revision, journal: Shard,
@@ -53,8 +53,8 @@ public final class Connector: Sendable {
   }
 
   /// Distinguishes this connector from all earlier and later ones with the same name.
-  public var incarnation: UInt64 { journal.id.rawValue }
-  public var version: EntryVersion { EntryVersion(incarnation: incarnation, revision: revision) }
+  package var incarnation: UInt64 { journal.id.rawValue }
+  package var version: EntryVersion { EntryVersion(incarnation: incarnation, revision: revision) }
 
   package var shards: [Shard] { [journal] + log.shards }
 }
@@ -63,12 +63,12 @@ public final class Connector: Sendable {
 
 extension Engine {
   /// Returns the current connector with this name. It is cheap, and any thread may call it.
-  public func connector(named name: String) -> Connector? {
+  package func connector(named name: String) -> Connector? {
     catalog.connectors.entry(named: name)
   }
 
   /// Returns up to `limit` connectors that start with `prefix` and sort after `after`, in order of name.
-  public func connectors(prefix: String, after: String?, limit: Int) -> [Connector] {
+  package func connectors(prefix: String, after: String?, limit: Int) -> [Connector] {
     catalog.connectors.entries(prefix: prefix, after: after, limit: limit)
   }
 
@@ -87,13 +87,13 @@ extension Engine {
   }
 
   /// Returns the stream that `use` refers to, or nil if it was deleted, even if the name has been reused.
-  public func stream(of use: ConnectorSpec.Use) -> Stream? {
+  package func stream(of use: ConnectorSpec.Use) -> Stream? {
     catalog.stream(named: use.name, incarnation: use.incarnation)
   }
 
   /// Calls `watcher`, on any thread, after each creation, change or deletion of a connector, in order per name.
   /// Replaces the previous watcher.
-  public func watchConnectors(
+  package func watchConnectors(
     _ watcher: @escaping @Sendable (_ before: Connector?, _ now: Connector?) -> Void
   ) {
     connectorChanges.watch(watcher)
@@ -102,7 +102,7 @@ extension Engine {
   // MARK: Running
 
   /// The result of a request to run a connector.
-  public enum RunGrant: Sendable, Equatable {
+  package enum RunGrant: Sendable, Equatable {
     /// This node may run the connector. The epoch is higher than all earlier ones, even across restarts.
     case granted(epoch: UInt64)
     case refused(reason: String)
@@ -110,7 +110,7 @@ extension Engine {
 
   /// Requests permission for one run of the connector. A single server combines its epoch with a counter, which needs
   /// no write. A cluster node claims a new epoch, because another node may have run the connector with a later one.
-  public func grantRun(
+  package func grantRun(
     of connector: Connector, on executor: any Executor,
     reply: @escaping @Sendable (RunGrant) -> Void
   ) {

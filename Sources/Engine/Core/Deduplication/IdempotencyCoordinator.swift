@@ -6,7 +6,7 @@ extension Engine {
   /// Claims an idempotency key for a request, and replies on `executor`. On success, the caller must append frames that
   /// carry the key and digest, and then call `settle`.
   /// - Parameter deadline: The monotonic time until which the key's coordinator is searched for.
-  public func claim(
+  package func claim(
     _ key: String, _ digest: BodyDigest, in stream: Stream, until deadline: Duration? = nil,
     on executor: any Executor, reply: @escaping @Sendable (Result<KeyClaim, AppendError>) -> Void
   ) {
@@ -25,7 +25,7 @@ extension Engine {
   }
 
   /// Reports the outcome of the request that holds `claim`.
-  public func settle(_ claim: KeyClaim, _ outcome: KeyOutcome) {
+  package func settle(_ claim: KeyClaim, _ outcome: KeyOutcome) {
     idempotency.settle(claim, outcome)
   }
 }
@@ -158,7 +158,7 @@ package struct IdempotencyCoordinator: Sendable {
 }
 
 /// Permission for one request to append with its idempotency key.
-public struct KeyClaim: Sendable {
+package struct KeyClaim: Sendable {
   let key: String
   let stream: Stream
   fileprivate let request: IdempotencyClaims.Request
@@ -170,5 +170,5 @@ public struct KeyClaim: Sendable {
 extension Stream {
   /// Returns the coordinator shard of an idempotency key or a producer ID. Records without a key are appended to the
   /// coordinator of their request's idempotency key.
-  public func home(ofKey key: String) -> Shard { shard(forKeyHash: KeyHash.xxh64(key)) }
+  package func home(ofKey key: String) -> Shard { shard(forKeyHash: KeyHash.xxh64(key)) }
 }

@@ -4,10 +4,6 @@ import Wire
 
 /// Invariant: the entries are in order of offset.
 final class IdempotencyTable {
-  /// A shard that receives this many keys within `burstTime` makes checkpoints use blocks.
-  private static let burstKeys = 2048
-  private static let burstTime = Duration.seconds(20)
-
   private var table: KeyTable
   private let keysMax: Int
   private let mayBorrow: Bool
@@ -69,12 +65,6 @@ final class IdempotencyTable {
     let use = KeyUse(digest: digest, offsets: offsets, timestamp: timestamp)
     key.withKeyBytes { resources.withTableKey($0) { table.append($0, use) } }
     updateBorrowed()
-    let numbers = table.log.numbers
-    if numbers.upperBound % KeyBlock.capacity == 0, numbers.count >= Self.burstKeys,
-      table.log[numbers.upperBound - Self.burstKeys].timestamp + Self.burstTime > timestamp
-    {
-      resources.requestBlocks()
-    }
   }
 
   /// Removes the entries of batches at or after `offset` that never became durable.

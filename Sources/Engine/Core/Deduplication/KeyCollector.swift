@@ -56,10 +56,8 @@ final class KeyCollector {
     switch result {
     case .failure(let error): failure = error
     case .success(let page):
-      // An owner of an earlier release responds with all of its keys.
-      let first = page.keys.firstNumber(from: logs[shard.index].last?.offsets.upperBound ?? .zero)
       logs[shard.index].append(
-        first..<page.keys.numbers.upperBound, of: page.keys, home: home.index, of: home.shardCount)
+        page.keys.numbers, of: page.keys, home: home.index, of: home.shardCount)
       if let next = page.next { unfinished.append((shard, next)) }
     }
     callsInFlight -= 1

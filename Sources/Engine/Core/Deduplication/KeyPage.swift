@@ -2,7 +2,6 @@
 import NIOCore
 import Wire
 
-/// Earlier releases send no `Request` and ignore one that they receive. The response then has all keys of the shard.
 package struct KeyPage: Sendable {
   package struct Request: Sendable {
     /// The index of the coordinator shard.
@@ -17,9 +16,8 @@ package struct KeyPage: Sendable {
       buffer.writePeer(from)
     }
 
-    static func read(_ reader: inout PeerReader) throws(PeerDecodingError) -> Request? {
-      guard reader.buffer.readableBytes > 0 else { return nil }
-      return Request(home: try reader.count(), from: try reader.offset())
+    static func read(_ reader: inout PeerReader) throws(PeerDecodingError) -> Request {
+      Request(home: try reader.count(), from: try reader.offset())
     }
   }
 
@@ -27,11 +25,7 @@ package struct KeyPage: Sendable {
   /// Where the next page starts, or nil if this is the last.
   private(set) var next: Offset?
 
-  package init(of log: KeyLog, for request: Request?, shardCount: Int) {
-    guard let request else {
-      keys = log
-      return
-    }
+  package init(of log: KeyLog, for request: Request, shardCount: Int) {
     let remaining = log.firstNumber(from: request.from)..<log.numbers.upperBound
     keys.append(remaining.prefix(request.scannedMax), of: log, home: request.home, of: shardCount)
     next = remaining.dropFirst(request.scannedMax).first.map { log[$0].offsets.lowerBound }

@@ -138,7 +138,7 @@ package struct KeyClaimant: Sendable, Equatable {
 }
 
 /// The outcome of a request that claimed a key.
-public enum KeyOutcome: UInt8, Sendable, Equatable {
+package enum KeyOutcome: UInt8, Sendable, Equatable {
   /// Records were appended, or may have been.
   case appended
   /// Every stored record was a duplicate of an earlier append.

@@ -15,8 +15,6 @@ final class KeyResources: Sendable {
   let background: @Sendable (@escaping @Sendable () -> Void) -> Void
   /// The number of keys that shards may still hold beyond their own limits. Recovered keys can make it negative.
   let spareKeys: Atomic<Int>
-  private let enableBlocks = WatcherBox<@Sendable () -> Void>()
-  private let hasRequestedBlocks = Atomic(false)
 
   init(_ settings: EngineSettings = EngineSettings(), isCluster: Bool = false) {
     shortensKeys = !isCluster
@@ -33,28 +31,5 @@ final class KeyResources: Sendable {
     guard key.count > Self.verbatimBytesMax, shortensKeys else { return body(key) }
     // No UTF-8 text contains this byte.
     return ([0xff] + Digest.sha256(key)).withUnsafeBytes(body)
-  }
-
-  /// Connects the store's key blocks to their feature marker. Call it before the gate is started.
-  func gateBlocks(of store: any KeyBlockStore, with gate: FeatureGate, on executor: any Executor) {
-    if store.hadKeyBlocks { gate.count(from: [], to: [.keyBlocks]) }
-    guard store.permitsKeyBlocks else { return }
-    enableBlocks.watcher = { [weak self, weak gate] in
-      guard let self, let gate else { return }
-      let finish: Catalog.Reply<Void> = { result in
-        // Checkpoints keep writing rows, and the next request tries again.
-        if case .failure = result { self.hasRequestedBlocks.store(false, ordering: .relaxed) }
-      }
-      gate.enable([.keyBlocks], on: executor, reply: finish) { reply in
-        gate.count(from: [], to: [.keyBlocks])
-        store.startKeyBlocks()
-        reply(.success(()))
-      }
-    }
-  }
-
-  /// Reports that keys arrive fast enough for blocks to be worth a gated feature.
-  func requestBlocks() {
-    if !hasRequestedBlocks.exchange(true, ordering: .relaxed) { enableBlocks.watcher?() }
   }
 }

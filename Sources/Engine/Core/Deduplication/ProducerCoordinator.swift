@@ -5,7 +5,7 @@ extension Engine {
   /// Waits until the producer's earlier requests have been admitted. Replies on `executor` with the preceding request
   /// in each of `shards` (shard indexes), which the appends must carry as their `order`. If an earlier request does not
   /// arrive in time, the result is `.sequenceGap`, and the client should retry.
-  public func takeTurn(
+  package func takeTurn(
     _ stamp: ProducerStamp, for shards: [Int], of stream: Stream, until deadline: Duration? = nil,
     on executor: any Executor,
     reply: @escaping @Sendable (Result<[ProducerOrder?], AppendError>) -> Void
@@ -17,7 +17,7 @@ extension Engine {
   /// - Parameters:
   ///   - shards: The shards that rejected it, or nil if it reached none.
   ///   - shard: The request's only possible shard, if that is known.
-  public func refused(
+  package func refused(
     _ stamp: ProducerStamp, by shards: [Int]?, of stream: Stream, to shard: Shard? = nil
   ) {
     producers.refused(stamp, by: shards, of: stream, to: shard)
@@ -48,9 +48,6 @@ package struct ProducerCoordinator: Sendable {
       return
     }
     if let refusal = cluster.orderingError { return respond(.failure(refusal)) }
-    guard cluster.supportsOrdering else {
-      return respond(.success(Array(repeating: nil, count: shards.count)))
-    }
     var call = OwnerCall<[UInt64?]>(
       shard: stream.home(ofKey: stamp.id), isIdempotent: true,
       here: { [self] _, reply in
@@ -82,7 +79,6 @@ package struct ProducerCoordinator: Sendable {
     guard let cluster = services.cluster else {
       return services.mailboxes.post(to: home.executor) { [self] in refuse(engine.owner(of: home)) }
     }
-    guard cluster.supportsOrdering else { return }
     let call = OwnerCall<Bool>(
       shard: home, isIdempotent: true,
       here: { owner, reply in

@@ -99,7 +99,7 @@ struct ProducerTable {
   func checkStart(of stamp: ProducerStamp) throws(AppendError) {
     guard stamp.sequence > 0 else { return }
     guard let epoch = producers[stamp.id]?.epoch else { throw .sequenceGap(expected: 0) }
-    if stamp.epoch > epoch { throw .rejected(.epochStartsAboveZero) }
+    if stamp.epoch > epoch { throw .epochStartsAboveZero }
   }
 
   /// Checks the order of a batch whose wait has ended.

@@ -16,11 +16,11 @@ package struct ProducerHistory: Sendable, Equatable {
 
 /// The annex that lists all shards of a multi-shard request. After a restart it shows which parts of the request are
 /// missing, so that later requests wait for them.
-public enum SpreadNote {
+package enum SpreadNote {
   private static let mark: UInt8 = 0x73
 
   /// Encodes a bitmap with one bit per shard index.
-  public static func encoded(_ shards: [Int]) -> ByteBuffer {
+  package static func encoded(_ shards: [Int]) -> ByteBuffer {
     var bits = [UInt8](repeating: 0, count: (shards.max() ?? 0) / 8 + 1)
     for shard in shards { bits[shard / 8] |= 1 << UInt8(shard % 8) }
     return ByteBuffer(bytes: [mark] + bits)

@@ -88,7 +88,7 @@ package struct StreamErasures: Sendable, Equatable {
   /// For each shard, the ID up to which its storage holds no erased record.
   package private(set) var scrubbed: [UInt64] = []
   package private(set) var obstacle: Obstacle?
-  /// For each shard, the greatest end of any erasure. It is empty in the entries of earlier releases.
+  /// For each shard, the greatest end of any erasure. It can be empty.
   package private(set) var erasedBelow: [Offset] = []
   package var openCascades = OpenCascades()
 
@@ -258,9 +258,6 @@ extension StreamErasures.Pending {
 }
 
 extension StreamErasures {
-  /// Whether a pending erasure has a salt other than its ID, with which an earlier release would match no record.
-  var hasRenumberedErasure: Bool { pending.contains { $0.listedID != $0.summary.id } }
-
   /// Adds erasures that were made in another copy of the stream. One that is older than the latest erasure here gets a
   /// new ID. A restore must hide all records at once, so only memory and the size of a NATS message limit the keys.
   /// - Returns: How many of `erasures`, counted from the first, are now pending.
@@ -291,7 +288,7 @@ extension StreamErasures {
 // MARK: - Stored form
 
 extension StreamErasures.Pending {
-  /// Nil if there are none. An earlier release ignores them, and then hides delete records at once.
+  /// Nil if there are none.
   fileprivate var details: JSONValue? {
     var members = JSONObject()
     members["kept_deletes"] = keptDeletes.map { .array($0.map { .integer(Int64($0.rawValue)) }) }

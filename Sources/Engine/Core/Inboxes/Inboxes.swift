@@ -103,23 +103,6 @@ package struct StoredInbox: DirectoryDocument {
   let createdAt: Timestamp
   package var spec: InboxSpec
 
-  /// An earlier release would discard delivery IDs after ten minutes. A release with only `inboxes` would reject every
-  /// event of an inbox whose settings go beyond the following.
-  package var features: Set<Feature> {
-    let schemes = [
-      "standard_webhooks", "svix", "github", "stripe", "slack", "shopify", "gitlab", "hmac", "url",
-    ]
-    if spec.settings["scheme"] == "segment" { return [.inboxes, .inboxSchemes, .segmentInboxes] }
-    let isBasic = (spec.settings.asObject ?? JSONObject()).allSatisfy { name, value in
-      switch name {
-      case "scheme": schemes.contains(value.asString ?? "")
-      case "delivery_id", "event_type": [["header"], ["pointer"]].contains(value.asObject?.names)
-      default: ["hmac", "tolerance", "headers", "key_pointer", "raw", "limits"].contains(name)
-      }
-    }
-    return isBasic ? [.inboxes] : [.inboxes, .inboxSchemes]
-  }
-
   package var encoded: [UInt8] {
     let secrets = spec.secrets.map { secret -> JSONValue in
       [

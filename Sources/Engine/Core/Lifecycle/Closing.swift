@@ -1,4 +1,4 @@
-// Closes streams, and enables the feature `lifecycle` before the first frame that needs it.
+// Closes streams.
 import Wire
 
 extension Stream {
@@ -14,37 +14,17 @@ extension [Shard] {
 }
 
 extension Engine {
-  /// Whether any stream can have been closed, as far as this node knows.
-  package var mayHaveClosedStreams: Bool { features.contains(Feature.lifecycle.rawValue) }
-
   /// Closes each of `shards`, which must not be empty, after the appends that it has already accepted. Closing is
   /// idempotent. Replies on `executor` with one result per shard, whose empty range is the final tail.
   package func close(
     _ shards: [Shard], until deadline: Duration? = nil, on executor: any Executor,
     reply: @escaping @Sendable ([Result<Appended, AppendError>]) -> Void
   ) {
-    whenLifecycleIsEnabled(on: executor) { [self] error in
-      if let error { return reply(shards.map { _ in .failure(error) }) }
-      let all = JoinAll<Result<Appended, AppendError>>(shards.count, then: reply)
-      for (index, shard) in shards.enumerated() {
-        append(.close(), to: shard, if: AppendCondition(deadline: deadline), on: executor) {
-          all.finish(index, $0)
-        }
+    let all = JoinAll<Result<Appended, AppendError>>(shards.count, then: reply)
+    for (index, shard) in shards.enumerated() {
+      append(.close(), to: shard, if: AppendCondition(deadline: deadline), on: executor) {
+        all.finish(index, $0)
       }
     }
-  }
-
-  /// Calls `then` immediately or on `executor`, once the feature's marker is durable or with an error.
-  func whenLifecycleIsEnabled(
-    on executor: any Executor, then: @escaping @Sendable (AppendError?) -> Void
-  ) {
-    let finish: Catalog.Reply<Void> = { result in
-      then(
-        result.failure.map { error in
-          error.unsupportedFeature.map { .rejected(.unsupported($0)) }
-            ?? .unavailable("\(error)", applied: .no)
-        })
-    }
-    catalog.features.enable([.lifecycle], on: executor, reply: finish) { $0(.success(())) }
   }
 }

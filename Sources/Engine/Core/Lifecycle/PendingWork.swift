@@ -98,7 +98,6 @@ package struct PendingWorkCall: Sendable {
 
   private static func read(_ reader: inout PeerReader) throws(PeerDecodingError) -> PendingWork {
     var work = PendingWork(records: try reader.count(), isInProgress: try reader.count() == 1)
-    // Earlier releases do not send the position.
     guard reader.buffer.readableBytes > 0 else { return work }
     work.position = try reader.list { reader throws(PeerDecodingError) in try reader.offset() }
     return work

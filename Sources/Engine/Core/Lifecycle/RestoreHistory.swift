@@ -8,16 +8,16 @@ import Wire
 ///
 /// Invariants: there are at most `restoresMax` restores, and each has one tail per shard.
 /// - SeeAlso: docs/decisions/017-restores.md
-public struct RestoreHistory: Sendable, Equatable {
+package struct RestoreHistory: Sendable, Equatable {
   private struct Restore: Equatable {
     /// Allocated like a shard ID, so that it differs from every incarnation.
     var id: UInt64
     var tails: [Offset]
-    /// False if an earlier release recorded the restore, and so has delivered the later records with the plain IDs.
+    /// Whether the IDs of the webhook events after this restore include its ID.
     var changesEventIDs = true
   }
 
-  public enum Validity: Sendable, Equatable {
+  package enum Validity: Sendable, Equatable {
     case valid
     /// The cursor had passed records that a restore lost. `restoredTails` has one offset per position of the cursor.
     case beyondRestore(restoredTails: [Offset])
@@ -28,9 +28,9 @@ public struct RestoreHistory: Sendable, Equatable {
   private static let restoresMax = 16
   private var restores: [Restore] = []
 
-  public init() {}
+  package init() {}
 
-  public var isEmpty: Bool { restores.isEmpty }
+  package var isEmpty: Bool { restores.isEmpty }
 
   package var latestID: UInt64? { restores.last?.id }
 
@@ -62,7 +62,7 @@ public struct RestoreHistory: Sendable, Equatable {
   }
 
   /// The cursor for `place` in the stream that has this history and `incarnation`.
-  public func cursor(incarnation: UInt64, place: Cursor.Place, isEnded: Bool = false) -> Cursor {
+  package func cursor(incarnation: UInt64, place: Cursor.Place, isEnded: Bool = false) -> Cursor {
     var cursor = Cursor(incarnation: incarnation, place: place, isEnded: isEnded)
     for restore in restores {
       guard Self.tails(of: restore, exceededBy: cursor) != nil else { break }
@@ -71,7 +71,7 @@ public struct RestoreHistory: Sendable, Equatable {
     return cursor
   }
 
-  public func validity(of cursor: Cursor, incarnation: UInt64) -> Validity {
+  package func validity(of cursor: Cursor, incarnation: UInt64) -> Validity {
     guard let next = ([incarnation] + restores.map(\.id)).firstIndex(of: cursor.incarnation)
     else { return .unknown }
     for restore in restores[next...] {

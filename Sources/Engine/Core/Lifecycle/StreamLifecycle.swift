@@ -70,12 +70,6 @@ package struct StreamLifecycle: Sendable, Equatable {
   /// Whether the `ExpirySchedule` must check the stream.
   var hasDeadline: Bool { expiry != nil || closeAfter != nil }
 
-  var features: Set<Feature> {
-    isEmpty
-      ? []
-      : closeAfter != nil || hasForeignCharset ? [.lifecycle, .automaticCleanup] : [.lifecycle]
-  }
-
   func store(in document: inout JSONObject) {
     if let charset { document["charset"] = .string(charset) }
     if let closeAfter { document["close_after_ms"] = .integer(closeAfter.milliseconds) }

@@ -7,7 +7,7 @@ package struct QuerySpec: Sendable, Equatable {
     package var stream: ConnectorSpec.Use
     /// The offset in each shard from which this generation reads.
     package var start: [Offset]
-    /// Whether the stream belongs to a view. False for inputs that were bound before version 0.3.
+    /// Whether the stream is known to belong to a view.
     package var isView: Bool
     /// Whether the stream is a declared table whose rows are read first. `start` then does not apply.
     package var isTable: Bool
@@ -35,7 +35,7 @@ package struct QuerySpec: Sendable, Equatable {
   package var needsReset = false
   /// The number of this generation's rejected records whose loss an operator has accepted.
   package var dismissedRejections = 0
-  /// The name of the token that created the query or view. Nil if authentication was off, or before version 0.3.
+  /// The name of the token that created the query or view. Nil if that is unknown.
   package var createdBy: String?
   package var erasures = StateErasures()
   /// When a view stopped reading each of these streams, by name. Its earlier rows can still have their data.

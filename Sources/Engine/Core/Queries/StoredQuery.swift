@@ -18,25 +18,6 @@ package struct StoredQuery: DirectoryDocument {
 
   /// The journal's ID, which is unique because shard IDs are never reused.
   package var incarnation: UInt64 { journal.rawValue }
-  package var features: Set<Feature> {
-    var features: Set<Feature> =
-      spec.settings["storage"] == nil ? [.queries] : [.queries, .queryState]
-    let statements = [spec.settings, spec.settings["replacement"]].compactMap { $0 }
-    let storages = statements.compactMap { $0["storage"] }
-    if statements.contains(where: { $0["refresh"] != nil })
-      || storages.contains(where: { ($0["stages"] ?? $0["fields"] ?? $0["shared_distinct"]) != nil }
-      )
-    {
-      features.insert(.stagedViews)
-    }
-    if spec.inputs.contains(where: \.isTable)
-      || storages.contains(where: { $0["commits"] != nil || $0["columns"] != nil })
-    {
-      features.insert(.tables)
-    }
-    if !spec.erasures.pending.isEmpty { features.insert(.stateErasure) }
-    return features
-  }
 
   /// - Parameter before: The previous revision, whose journal is carried over.
   func query(

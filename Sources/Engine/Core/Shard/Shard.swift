@@ -18,15 +18,15 @@ package struct ShardView {
 }
 
 /// The handle of a shard: its identity, and the offsets that its owner last published.
-public final class Shard: Sendable {
-  public let id: ShardID
+package final class Shard: Sendable {
+  package let id: ShardID
   /// The shard's index in its stream.
-  public let index: Int
-  public let shardCount: Int
+  package let index: Int
+  package let shardCount: Int
   /// Nil for journals and connector logs.
   package let streamName: String?
   /// The executor on which all of the shard's operations run.
-  public let executor: any Executor
+  package let executor: any Executor
 
   private let publishedTail: Atomic<UInt64>
   private let publishedEarliest: Atomic<UInt64>
@@ -76,17 +76,17 @@ public final class Shard: Sendable {
   }
 
   /// The offset after the last durable record.
-  public var tail: Offset { Offset(publishedTail.load(ordering: .acquiring)) }
+  package var tail: Offset { Offset(publishedTail.load(ordering: .acquiring)) }
   /// The offset of the first retained record.
-  public var earliest: Offset { Offset(publishedEarliest.load(ordering: .acquiring)) }
-  public var bytes: Int { publishedBytes.load(ordering: .relaxed) }
+  package var earliest: Offset { Offset(publishedEarliest.load(ordering: .acquiring)) }
+  package var bytes: Int { publishedBytes.load(ordering: .relaxed) }
   /// The tail, if the shard is closed and so gets no more records.
   package var finalTail: Offset? { publishedClosed.load(ordering: .acquiring) ? tail : nil }
   /// Whether the shard's stream was deleted.
-  public var isRemoved: Bool { publishedRemoved.load(ordering: .acquiring) }
+  package var isRemoved: Bool { publishedRemoved.load(ordering: .acquiring) }
 
   /// The key hashes that belong to this shard.
-  public var keyRange: ClosedRange<UInt64> {
+  package var keyRange: ClosedRange<UInt64> {
     let count = UInt64(shardCount)
     func start(_ index: UInt64) -> UInt64 {
       // The lowest hash for which (hash * count) >> 64 equals `index`.
@@ -114,7 +114,7 @@ public final class Shard: Sendable {
   }
   func publish(roomAt time: Timestamp) { capacityAt.store(time.milliseconds, ordering: .relaxed) }
   /// The time at which the deduplication table that last rejected a request has capacity again.
-  public var roomAt: Timestamp { Timestamp(milliseconds: capacityAt.load(ordering: .relaxed)) }
+  package var roomAt: Timestamp { Timestamp(milliseconds: capacityAt.load(ordering: .relaxed)) }
   func publishRemoved() {
     publishedRemoved.store(true, ordering: .releasing)
     // The follower of a closed shard on another node has no other way to learn of this.

@@ -4,15 +4,15 @@
 import Wire
 
 /// The limits of a shard's deduplication state.
-public struct ShardLimits: Sendable {
-  public var producersMax = 100_000
-  public var producerIdleMin = Duration.seconds(86_400)
-  public var idempotencyKeysMax = 1_000_000
-  public var idempotencyKept = Duration.seconds(600)
+package struct ShardLimits: Sendable {
+  package var producersMax = 100_000
+  var producerIdleMin = Duration.seconds(86_400)
+  package var idempotencyKeysMax = 1_000_000
+  package var idempotencyKept = Duration.seconds(600)
   package var deliveryIDsMax = 2_000_000
   /// The number of idempotency keys that all shards of a node together may hold beyond `idempotencyKeysMax`.
   package var sharedKeysMax = 0
-  public init() {}
+  package init() {}
 }
 
 /// A class, so that the owner can mutate it inside an enum without a copy.
@@ -92,7 +92,7 @@ final class ShardCore {
     if let next = change?.sequence, let last = writeState.sequence,
       !last.lexicographicallyPrecedes(next)
     {
-      throw .rejected(.streamSequenceStale)
+      throw .streamSequenceStale
     }
     if let producer = extras.producer { try producers?.evictIfFull(for: producer.id, now: now) }
 
@@ -174,13 +174,13 @@ final class ShardCore {
     {
       appended.highestSequence = closer.sequence
     } else if draft.count == 0 {
-      guard extras.producer == nil else { return .failure(.rejected(.closed(tail: tail))) }
+      guard extras.producer == nil else { return .failure(.closed(tail: tail)) }
     } else if condition.isStrict, let latest = extras.producer.flatMap(latestBatch(covering:)) {
       (appended.offsets, appended.highestSequence) = (latest.offsets, latest.sequence)
     } else if let offsets = try? classify(extras, .none, now: now) {
       appended.offsets = offsets
     } else {
-      return .failure(.rejected(.closed(tail: tail)))
+      return .failure(.closed(tail: tail))
     }
     return .success(appended)
   }

@@ -212,9 +212,7 @@ package final class ShardOwner: TrimClient, StoppableOwner {
     _ error: AppendError, _ condition: AppendCondition, on executor: any Executor,
     reply: @escaping AppendReply
   ) {
-    if case .open(let core) = state, core.tail > core.durable,
-      error.rejection == .streamSequenceStale
-    {
+    if case .open(let core) = state, core.tail > core.durable, error == .streamSequenceStale {
       // The client may conclude that its earlier request is stored, so that must be true first.
       return wait(for: core.durable..<core.tail, on: executor) {
         reply($0.flatMap { _ in .failure(error) })
@@ -457,7 +455,7 @@ package final class ShardOwner: TrimClient, StoppableOwner {
     let applied: Applied
     switch error {
     case .full, .fenced, .gone: applied = .no
-    case .device, .damaged, .lost:
+    case .device, .damaged, .lost, .bucket:
       applied = .maybe
       hasUncertainWrites = true
     }
@@ -477,7 +475,7 @@ package final class ShardOwner: TrimClient, StoppableOwner {
       respond(waiter.executor, waiter.reply, .failure(AppendError(error, applied: applied)))
     }
     switch error {
-    case .fenced, .lost:
+    case .fenced, .lost, .bucket:
       let former = exchange(&state, with: .closed)
       keyLoader.take()?.resumeWaiters(.fenced)
       // A caller that retried from its reply has sent a trim to a log that this owner has lost.
@@ -508,17 +506,6 @@ package final class ShardOwner: TrimClient, StoppableOwner {
     failTrimmers(AppendError(error, applied: .maybe))
     nextTrimmers += later
     sendNextTrim()
-  }
-
-  package func log(_ shard: ShardID, mended offsets: Range<Offset>) {
-    let stream = services.cluster?.shards[shard]?.stream
-    services.notice(
-      """
-      repaired record lengths in \(stream ?? "an internal log"), shard \(self.shard.index) (id \
-      \(shard)): version 0.1.0 stored incorrect lengths for records \(offsets.lowerBound) and \
-      \(offsets.lowerBound + 1), and possibly others. The records are now returned as they were \
-      sent, but earlier readers may have received corrupt values
-      """)
   }
 
   // MARK: Trimming
@@ -688,7 +675,7 @@ extension ShardOwner {
       guard let then = waiting else { return }
       waiting = nil
       switch error {
-      case .unavailable, .device: then(nil)
+      case .unavailable, .device, .bucket: then(nil)
       default: then(error)
       }
     }

@@ -36,7 +36,7 @@ extension OwnerServices {
     switch error {
     case .device: suspects.add(shard, at: offset)
     // The embedded store and the tier report these errors themselves.
-    case .damaged, .lost: if cluster != nil { suspects.add(shard, at: offset) }
+    case .damaged, .lost, .bucket: if cluster != nil { suspects.add(shard, at: offset) }
     case .fenced, .full, .gone: break
     }
   }

@@ -2,25 +2,25 @@
 import Wire
 
 /// Records for one consumer, in order and still in their stored frames. Encode them on the consumer's executor.
-public struct Delivery: Sendable {
-  public struct Pick: Sendable {
-    public var offset: Offset
+package struct Delivery: Sendable {
+  package struct Pick: Sendable {
+    package var offset: Offset
     /// The delivery count, starting at 1.
-    public var delivery: UInt32
-    public init(offset: Offset, delivery: UInt32) {
+    package var delivery: UInt32
+    package init(offset: Offset, delivery: UInt32) {
       self.offset = offset
       self.delivery = delivery
     }
   }
   /// The delivered records of one chunk.
-  public struct Piece: Sendable {
+  package struct Piece: Sendable {
     /// The ID of the delivery cursor: the shard index, or a higher number for a replay.
-    public var track: UInt32
-    public var shardIndex: Int
-    public var chunk: FrameChunk
+    package var track: UInt32
+    package var shardIndex: Int
+    package var chunk: FrameChunk
     /// The records, sorted by offset. The array is never empty, and `chunk` contains all of them.
-    public var picks: [Pick]
-    public init(track: UInt32, shardIndex: Int, chunk: FrameChunk, picks: [Pick]) {
+    package var picks: [Pick]
+    package init(track: UInt32, shardIndex: Int, chunk: FrameChunk, picks: [Pick]) {
       self.track = track
       self.shardIndex = shardIndex
       self.chunk = chunk
@@ -29,7 +29,7 @@ public struct Delivery: Sendable {
 
     /// Calls `body` for each pick with its record, in order, until it returns false.
     @inlinable
-    public func forEachRecord(_ body: (RecordView, Pick) -> Bool) {
+    package func forEachRecord(_ body: (RecordView, Pick) -> Bool) {
       var next = 0
       chunk.forEachRecord(from: picks[0].offset) { record in
         guard record.offset == picks[next].offset else { return true }
@@ -41,15 +41,15 @@ public struct Delivery: Sendable {
   }
 
   /// Identifies the whole delivery in `Engine.giveBack` and `Attachment.settle`.
-  public var lease: LeaseID
+  package var lease: LeaseID
   /// The records, in delivery order.
-  public var pieces: [Piece]
-  public var recordCount: Int
+  package var pieces: [Piece]
+  package var recordCount: Int
   /// The time at which the lease on all unsettled records expires. Webhooks have none, because they use a timeout.
-  public var deadline: Timestamp?
+  package var deadline: Timestamp?
   /// Whether this is a webhook batch, which must be settled as a whole.
-  public var isUnit: Bool
-  public init(
+  package var isUnit: Bool
+  package init(
     lease: LeaseID, pieces: [Piece], recordCount: Int, deadline: Timestamp?, isUnit: Bool
   ) {
     self.lease = lease
@@ -61,38 +61,38 @@ public struct Delivery: Sendable {
 
   /// Returns the ID that acknowledges one record of this delivery.
   @inlinable
-  public func ackID(_ pick: Pick, in piece: Piece) -> AckID {
+  package func ackID(_ pick: Pick, in piece: Piece) -> AckID {
     AckID(track: piece.track, offset: pick.offset, lease: lease.serial, epoch: lease.epoch)
   }
 }
 
 /// Identifies one delivery to one consumer. IDs are not reused, even after a restart.
-public struct LeaseID: Hashable, Sendable {
-  public var serial: UInt64
+package struct LeaseID: Hashable, Sendable {
+  package var serial: UInt64
   /// Identifies the dispatcher that granted the lease. The value changes with every restart.
-  public var epoch: UInt32
-  public init(serial: UInt64, epoch: UInt32) {
+  package var epoch: UInt32
+  package init(serial: UInt64, epoch: UInt32) {
     self.serial = serial
     self.epoch = epoch
   }
 }
 
 /// The response to a pull request.
-public struct Pulled: Sendable {
+package struct Pulled: Sendable {
   /// The records, or nil if none became available within the wait time.
-  public var delivery: Delivery?
-  public var backlog: Backlog
-  public var state: SubscriptionSpec.State
+  package var delivery: Delivery?
+  package var backlog: Backlog
+  package var state: SubscriptionSpec.State
   /// Whether the stream is closed and all of its records are settled.
   package var isFinished = false
-  public init(delivery: Delivery?, backlog: Backlog, state: SubscriptionSpec.State) {
+  package init(delivery: Delivery?, backlog: Backlog, state: SubscriptionSpec.State) {
     self.delivery = delivery
     self.backlog = backlog
     self.state = state
   }
 }
 
-public enum SubscriptionError: Error, Sendable, Equatable {
+package enum SubscriptionError: Error, Sendable, Equatable {
   /// The subscription was deleted.
   case notFound
   /// The subscription's stream was deleted. A new stream with the same name may exist.
@@ -111,6 +111,8 @@ public enum SubscriptionError: Error, Sendable, Equatable {
   case diskFull
   /// The journal or the stream's log cannot be read or written.
   case storage(String, applied: Applied)
+  /// A search by time needs the bucket, which failed. The request had no effect.
+  case bucket(String)
   /// The offset is beyond the shard's tail. If `tail` is nil, the stream has no such shard.
   case badPlace(shard: Int, tail: Offset?)
 }

@@ -2,14 +2,14 @@
 import Wire
 
 /// An immutable catalog entry. A change creates a new instance that shares the journal and the local state.
-public final class Subscription: Sendable {
-  public let name: String
-  public let spec: SubscriptionSpec
-  public let createdAt: Timestamp
+package final class Subscription: Sendable {
+  package let name: String
+  package let spec: SubscriptionSpec
+  package let createdAt: Timestamp
   /// The revision of the catalog entry, which is used as the ETag.
-  public let revision: Revision
+  package let revision: Revision
   /// The shard that stores the delivery state. It belongs to no stream and is deleted with the subscription.
-  public let journal: Shard
+  package let journal: Shard
   package let local: SubscriptionLocalState
 
   /// - Parameter local: The state of the previous revision, or nil if the subscription is new on this node.
@@ -26,19 +26,19 @@ public final class Subscription: Sendable {
   }
 
   /// Distinguishes this subscription from all earlier and later ones with the same name.
-  public var incarnation: UInt64 { journal.id.rawValue }
+  package var incarnation: UInt64 { journal.id.rawValue }
   /// The producer ID with which it appends dead letters. Clients cannot use this prefix.
   package var producer: String { "_subscription.\(incarnation)" }
-  public var version: EntryVersion {
+  package var version: EntryVersion {
     EntryVersion(incarnation: incarnation, revision: revision)
   }
 }
 
 // MARK: - Settings
 
-public struct SubscriptionSpec: Sendable, Equatable {
+package struct SubscriptionSpec: Sendable, Equatable {
   /// Determines which records are delivered in order.
-  public enum Ordering: String, Sendable, CaseIterable {
+  package enum Ordering: String, Sendable, CaseIterable {
     /// Records with the same key are ordered. Records without a key are unordered.
     case key
     /// All records of a shard are ordered.
@@ -46,13 +46,13 @@ public struct SubscriptionSpec: Sendable, Equatable {
     case none
   }
 
-  public enum Delivery: Sendable, Equatable {
+  package enum Delivery: Sendable, Equatable {
     /// Consumers pull records or receive them as server-sent events.
     case pull
     case webhook(WebhookSpec)
   }
 
-  public enum State: Sendable, Equatable {
+  package enum State: Sendable, Equatable {
     case active
     case paused
     /// The server stopped delivery. `reason` is a human-readable message.
@@ -60,31 +60,31 @@ public struct SubscriptionSpec: Sendable, Equatable {
   }
 
   /// The name of the source stream. `streamIncarnation` distinguishes it from other streams that had this name.
-  public var stream: String
-  public var streamIncarnation: UInt64
+  package var stream: String
+  package var streamIncarnation: UInt64
   /// The start position as requested.
-  public var start: SubscriptionStart
+  package var start: SubscriptionStart
   /// The start offset of each shard, resolved from `start` when the subscription was created.
-  public var startPlaces: [Offset]
-  public var ordering = Ordering.key
+  package var startPlaces: [Offset]
+  package var ordering = Ordering.key
   /// Webhooks ignore this setting, `maxDeliveries` and `backoff`, and use their own `timeout` and `retry`.
-  public var ackDeadline = Duration.seconds(30)
+  package var ackDeadline = Duration.seconds(30)
   /// The maximum number of delivered but unsettled records, across all consumers.
-  public var maxInFlight = 1000
+  package var maxInFlight = 1000
   /// The number of failed deliveries after which a record is dead-lettered.
-  public var maxDeliveries = 16
+  package var maxDeliveries = 16
   /// The delay after the first, second and later failures. The last value repeats, and an empty list means no delay.
-  public var backoff: [Duration] = [.seconds(1), .seconds(5), .seconds(30)]
+  package var backoff: [Duration] = [.seconds(1), .seconds(5), .seconds(30)]
   /// The dead-letter stream. If it is nil, undeliverable records are dropped and counted.
-  public var deadLetter: String?
-  public var delivery = Delivery.pull
-  public var state = State.active
+  package var deadLetter: String?
+  package var delivery = Delivery.pull
+  package var state = State.active
   /// Selects and reshapes the records to deliver.
   package var filter: FilterSpec?
   /// How long after its append a record becomes available for delivery. Never zero.
   package var delay: Duration?
-  /// Whether webhook IDs cover the time of their records, which distinguishes them from those of other servers. It is
-  /// false for subscriptions of earlier releases, whose IDs must not change.
+  /// Whether webhook IDs cover the time of their records, which distinguishes them from those of other servers. It
+  /// never changes, because receivers deduplicate by these IDs.
   package var hasTimeInIDs = false
   package var isDeletedWithStream = false
   /// The table or view with whose rows the subscription began. `stream` is then a view that copies it.
@@ -93,10 +93,10 @@ public struct SubscriptionSpec: Sendable, Equatable {
   package var expiredRecords = 0
   package var dismissed = DismissedLosses()
   package var cleanup = JournalCleanup()
-  /// The name of the token that created the subscription. Nil if authentication was off, or before version 0.3.
+  /// The name of the token that created the subscription. Nil if that is unknown.
   package var createdBy: String?
 
-  public init(
+  package init(
     stream: String, streamIncarnation: UInt64, start: SubscriptionStart, startPlaces: [Offset]
   ) {
     self.stream = stream
@@ -105,19 +105,19 @@ public struct SubscriptionSpec: Sendable, Equatable {
     self.startPlaces = startPlaces
   }
 
-  public var webhook: WebhookSpec? {
+  package var webhook: WebhookSpec? {
     if case .webhook(let webhook) = delivery { webhook } else { nil }
   }
 }
 
 /// The position in the stream at which a subscription starts.
-public enum SubscriptionStart: Sendable, Equatable, CustomStringConvertible {
+package enum SubscriptionStart: Sendable, Equatable, CustomStringConvertible {
   case earliest
   case tail
   case time(Timestamp)
 
   /// Parses `earliest`, `tail`, or `@` followed by an RFC 3339 time. Returns nil for any other text.
-  public init?(_ text: String) {
+  package init?(_ text: String) {
     switch text {
     case "earliest": self = .earliest
     case "tail": self = .tail
@@ -129,7 +129,7 @@ public enum SubscriptionStart: Sendable, Equatable, CustomStringConvertible {
     }
   }
 
-  public var description: String {
+  package var description: String {
     switch self {
     case .earliest: "earliest"
     case .tail: "tail"
@@ -139,20 +139,20 @@ public enum SubscriptionStart: Sendable, Equatable, CustomStringConvertible {
 }
 
 /// The valid ranges of subscription settings.
-public enum SubscriptionLimits {
-  public static let ackDeadline = Duration.milliseconds(100)...Duration.seconds(12 * 3600)
-  public static let maxInFlight = 1...1_000_000
-  public static let maxDeliveries = 1...1000
-  public static let backoff = Duration.zero...Duration.seconds(7 * 86_400)
-  public static let backoffCountMax = 32
+package enum SubscriptionLimits {
+  package static let ackDeadline = Duration.milliseconds(100)...Duration.seconds(12 * 3600)
+  package static let maxInFlight = 1...1_000_000
+  package static let maxDeliveries = 1...1000
+  package static let backoff = Duration.zero...Duration.seconds(7 * 86_400)
+  package static let backoffCountMax = 32
   package static let delay = Duration.zero...Duration.seconds(365 * 86_400)
 }
 
 /// The limits of the subscription series in `/metrics`.
-public enum SubscriptionSeries {
+package enum SubscriptionSeries {
   /// This many subscriptions, in name order, have their own series. The others are summed under `_other`, which bounds
   /// the size of the response.
-  public static let namedMax = 200
+  package static let namedMax = 200
 }
 
 // MARK: - Local state
@@ -192,21 +192,21 @@ package protocol SubscriptionService: StoppableOwner {
 // MARK: - Tuning
 
 /// Internal timeouts and sizes of subscription owners. Only tests and the simulator change them.
-public struct SubscriptionTuning: Sendable {
+package struct SubscriptionTuning: Sendable {
   /// The initial and the maximum retry delay after a failure of the journal, the log or the dead-letter stream.
-  public var restMin = Duration.seconds(1)
-  public var restMax = Duration.seconds(30)
+  package var restMin = Duration.seconds(1)
+  package var restMax = Duration.seconds(30)
   /// A snapshot is written when the changes since the last one exceed both this size and twice that snapshot's size.
-  public var snapshotAfterBytes = 256 << 10
+  package var snapshotAfterBytes = 256 << 10
   /// A subscription stops fetching a shard while this many of its fetched records are unsettled.
-  public var windowMax = 1_000_000
+  package var windowMax = 1_000_000
   /// An owner that is unused for this long releases its memory, and an idle pull consumer is removed.
-  public var idleMax = Duration.seconds(60)
+  package var idleMax = Duration.seconds(60)
   /// The owner stops following the live tails when no consumer has requested records for this long.
-  public var followingIdleMax = Duration.seconds(5)
+  package var followingIdleMax = Duration.seconds(5)
   /// The size of one subscription's chunk cache. The caches of a node also share a total budget.
-  public var shelfBytes = 32 << 20
-  public init() {}
+  package var shelfBytes = 32 << 20
+  package init() {}
 
   /// Returns the delay after the given number of consecutive failures.
   package func retryDelay(afterFailures failures: Int) -> Duration {

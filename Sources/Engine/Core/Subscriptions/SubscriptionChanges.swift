@@ -1,6 +1,6 @@
 // Notifies a subscription's owner, its journal and one watcher when the subscription is created, changed or deleted.
 
-public enum SubscriptionChange: Sendable {
+package enum SubscriptionChange: Sendable {
   case created(Subscription)
   case changed(Subscription)
   case deleted(Subscription)
@@ -49,7 +49,7 @@ final class SubscriptionChanges: Sendable {
 extension Engine {
   /// Calls `watcher`, from any thread, after each subscription is created, changed or deleted. Changes to one name
   /// arrive in order. A later call replaces the watcher.
-  public func watchSubscriptions(_ watcher: @escaping @Sendable (SubscriptionChange) -> Void) {
+  package func watchSubscriptions(_ watcher: @escaping @Sendable (SubscriptionChange) -> Void) {
     subscriptionChanges.watch(watcher)
   }
 }

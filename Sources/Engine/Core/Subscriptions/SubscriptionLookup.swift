@@ -3,17 +3,17 @@ import Wire
 
 extension Engine {
   /// Returns the current subscription with this name. The call is cheap and safe on any thread.
-  public func subscription(named name: String) -> Subscription? {
+  package func subscription(named name: String) -> Subscription? {
     catalog.subscriptions.entry(named: name)
   }
 
   /// Returns up to `limit` subscriptions, in name order, whose names start with `prefix` and sort after `after`.
-  public func subscriptions(prefix: String, after: String?, limit: Int) -> [Subscription] {
+  package func subscriptions(prefix: String, after: String?, limit: Int) -> [Subscription] {
     catalog.subscriptions.entries(prefix: prefix, after: after, limit: limit)
   }
 
   /// Lists only the subscriptions that use `stream` as their source or dead-letter stream.
-  public func subscriptions(
+  package func subscriptions(
     using stream: String, prefix: String, after: String?, limit: Int
   ) -> [Subscription] {
     catalog.ledger.users(of: stream, .subscription, prefix: prefix, after: after, limit: limit)
@@ -21,7 +21,7 @@ extension Engine {
   }
 
   /// Returns the subscription's source stream, or nil if it was deleted, even if a new stream has the same name.
-  public func source(of subscription: Subscription) -> Stream? { catalog.source(of: subscription) }
+  package func source(of subscription: Subscription) -> Stream? { catalog.source(of: subscription) }
 
   package func findOffsets(
     of start: SubscriptionStart, in stream: Stream, on executor: any Executor,

@@ -123,26 +123,26 @@ package final class SubscriptionStats: Sendable {
 
 /// `acked`, `redeliveries` and `filtered` count since the server started, and the others since the subscription was
 /// created.
-public struct SubscriptionCounts: Sendable, Equatable {
-  public var acked = 0
-  public var redeliveries = 0
+package struct SubscriptionCounts: Sendable, Equatable {
+  package var acked = 0
+  package var redeliveries = 0
   /// Records that were appended to the dead-letter stream.
-  public var deadLetters = 0
+  package var deadLetters = 0
   /// Undeliverable records that were dropped because there is no dead-letter stream.
-  public var dropped = 0
+  package var dropped = 0
   /// Records that were trimmed before they were settled.
-  public var missed = 0
+  package var missed = 0
   /// Records that were settled without a delivery because they did not match the filter.
   package var filtered = 0
-  public init() {}
+  package init() {}
 }
 
 /// The unsettled records up to the last known tail.
-public struct Backlog: Sendable, Equatable {
-  public var records: Int
+package struct Backlog: Sendable, Equatable {
+  package var records: Int
   /// The age of the oldest unsettled record, or nil if there is none or its timestamp is not known yet.
-  public var oldestAge: Duration?
-  public init(records: Int, oldestAge: Duration?) {
+  package var oldestAge: Duration?
+  package init(records: Int, oldestAge: Duration?) {
     self.records = records
     self.oldestAge = oldestAge
   }

@@ -5,12 +5,6 @@ import Wire
 
 /// Tells another node to reload one catalog entry.
 package struct CatalogNotification {
-  /// The message type. It differs from the first byte of every other peer message.
-  private static let messageType = PeerMessageType.catalogNotification.rawValue
-  /// Version 0.2.0 understands the change of an inbox only as the JSON `{"reload_inbox":NAME}` with this type, which
-  /// it shares with the monitoring questions.
-  private static let inboxMessageType = PeerMessageType.nodeQuestion.rawValue
-  private static let inboxMember = "reload_inbox"
   /// Half of the time for which the sender waits before it responds to its client.
   private static let reloadTimeout = Duration.milliseconds(500)
   /// The time within which the revocation of a token takes effect.
@@ -26,31 +20,19 @@ package struct CatalogNotification {
   }
 
   package var message: ByteBuffer {
-    var buffer = ByteBuffer(integer: kind == .inbox ? Self.inboxMessageType : Self.messageType)
-    if kind == .inbox {
-      JSONValue.object([Self.inboxMember: .string(name)]).write(into: &buffer)
-    } else {
-      buffer.writePeer(kind.rawValue)
-      buffer.writePeer(name)
-    }
+    var buffer = PeerMessageType.catalogNotification.emptyMessage
+    buffer.writePeer(kind.rawValue)
+    buffer.writePeer(name)
     return buffer
   }
 
   /// Returns nil if the message has another type.
   init?(_ message: ByteBuffer) {
-    var body = message
-    switch body.readInteger(as: UInt8.self) {
-    case Self.messageType:
-      var reader = PeerReader(body)
-      guard let text = try? reader.text(), let kind = ResourceKind(rawValue: text),
-        let name = try? reader.text()
-      else { return nil }
-      self.init(kind, name)
-    case Self.inboxMessageType:
-      guard let name = (try? JSONValue.parse(body))?[Self.inboxMember]?.asString else { return nil }
-      self.init(.inbox, name)
-    default: return nil
-    }
+    guard var reader = PeerMessageType.catalogNotification.body(of: message).map(PeerReader.init),
+      let text = try? reader.text(), let kind = ResourceKind(rawValue: text),
+      let name = try? reader.text()
+    else { return nil }
+    self.init(kind, name)
   }
 
   /// Reloads the entry, and calls `then` on `executor`.

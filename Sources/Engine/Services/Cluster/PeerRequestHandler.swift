@@ -4,14 +4,14 @@ import NIOCore
 import Wire
 
 extension Engine: PeerHost {
-  public func answer(
+  package func answer(
     _ message: ByteBuffer, on executor: any Executor,
     reply: @escaping @Sendable (ByteBuffer) -> Void
   ) {
     PeerRequestHandler(engine: self).answer(message, on: executor, reply: reply)
   }
 
-  public func stream(
+  package func stream(
     _ message: ByteBuffer, on executor: any Executor,
     send: @escaping @Sendable (ByteBuffer?) -> Void
   ) -> PeerStream {

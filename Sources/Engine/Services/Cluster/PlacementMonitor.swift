@@ -5,13 +5,15 @@ import Wire
 extension Engine {
   /// Applies a new view. Shards that moved away finish their in-flight work and are released. Shards that moved here
   /// are opened on demand.
-  public func apply(_ view: ClusterView) { placement?.apply(view, isNew: true) }
+  package func apply(_ view: ClusterView) { placement?.apply(view, isNew: true) }
 
-  @available(*, deprecated, renamed: "apply")
-  public func take(_ view: ClusterView) { apply(view) }
+  /// Applies the latest view again, because a reason not to serve may have ended.
+  package func reapplyView() {
+    if let view = services.cluster?.lastView { placement?.apply(view, isNew: false) }
+  }
 
   /// Calls `then` once this node has released every shard that another node owns.
-  public func whenLetGo(on executor: any Executor, _ then: @escaping @Sendable () -> Void) {
+  package func whenLetGo(on executor: any Executor, _ then: @escaping @Sendable () -> Void) {
     guard let placement else { return executor.execute(then) }
     placement.whenReleased(then)
   }
@@ -65,7 +67,7 @@ package struct PlacementMonitor: Sendable {
   private func scheduleHeartbeat(_ presence: NodePresence) {
     schedule(after: .seconds(1)) { monitor in
       // Reevaluate the view: a conflicting node may have stopped, or one that started concurrently may have appeared.
-      if let view = monitor.cluster.lastView { monitor.apply(view, isNew: false) }
+      monitor.engine.reapplyView()
       if monitor.cluster.refusal == nil { presence.tick(in: monitor.engine) }
       monitor.scheduleHeartbeat(presence)
     }
@@ -84,11 +86,15 @@ package struct PlacementMonitor: Sendable {
 
   func apply(_ view: ClusterView, isNew: Bool) {
     services.log.setNodeCount(view.nodes.count)
-    let gate = engine.catalog.features
-    let conflict = gate.refusal ?? cluster.presence?.conflict(to: view, at: services.time.monotonic)
-    guard
-      let watchers = cluster.apply(view, conflict: conflict, features: gate.enabled, isNew: isNew)
-    else { return }
+    let layout = engine.catalog.layout
+    let conflict =
+      layout.refusal ?? cluster.presence?.conflict(to: view, at: services.time.monotonic)
+      ?? cluster.hold()
+    let (format, needsBucket) = (layout.version ?? 0, engine.catalog.ledger.hasTieredStreams)
+    let watchers = cluster.apply(view, conflict: conflict, isNew: isNew) { node in
+      node.format >= format && (node.hasBucket || !needsBucket)
+    }
+    guard let watchers else { return }
     if let conflict { services.notice("this node is not serving requests yet: \(conflict)") }
     releaseShards()
     for watcher in watchers { watcher() }

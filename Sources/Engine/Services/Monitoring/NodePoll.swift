@@ -6,8 +6,6 @@ import Wire
 /// The reason why a response lacks the data of a node.
 package enum MissingReason: String, Sendable {
   case unreachable
-  /// The node runs a version that does not know the question.
-  case unsupported
   /// The node has no quorum, or is still loading some of the data.
   case notReady = "not_ready"
 }
@@ -49,7 +47,7 @@ extension Engine {
           {
             poll.answers.append((node, answer))
           } else {
-            poll.missing[node] = .unsupported
+            poll.missing[node] = .notReady
           }
         }
         executor.execute { [poll] in reply(poll) }

@@ -34,7 +34,7 @@ struct DeletedTierSweeper: Sendable {
     }
     // An entry is created after its stream, so a catalog that is read later has the stream unless it was deleted.
     engine.catalog.catchUp(on: executor) { error in
-      guard error == nil, engine.catalog.features.refusal == nil else { return schedule() }
+      guard error == nil, engine.catalog.layout.refusal == nil else { return schedule() }
       let deleted = due.filter { isDeleted($0.key, of: $0.value.stream, engine) }
       erasures.value.sweep(saved) { collect(deleted.keys.ordered()[...], failures: 0) }
     }

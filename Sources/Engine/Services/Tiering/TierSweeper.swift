@@ -7,15 +7,6 @@ extension Engine {
   /// Nil unless a bucket is configured.
   package var tier: TieredStore? { services.log as? TieredStore }
 
-  /// Version 0.3.0 reads merged objects, but as a new owner it could delete one that is about to be committed. The
-  /// version of a node that serves outside this node's view is unknown.
-  fileprivate var allNodesSupportMerging: Bool {
-    guard let cluster = services.cluster else { return true }
-    guard cluster.refusal == nil, let nodes = cluster.lastView?.nodes else { return false }
-    let serving = cluster.presence?.recentlyServing(at: services.time.monotonic) ?? []
-    return nodes.allSatisfy { $0.messages >= 3 } && Set(serving).isSubset(of: nodes.map(\.id))
-  }
-
   package func startTiering() {
     guard let tier else { return }
     for lane in lanes { TierSweeper(engine: self, tier: tier, lane: lane).schedule() }
@@ -71,9 +62,9 @@ struct TierSweeper: Sendable {
       stream: stream.name, policy: policy,
       retention: stream.spec.retention.share(of: stream.shards.count),
       confirm: owner.confirmForStore,
-      mayMerge: { [weak engine, weak shard] in
+      mayMerge: { [weak shard] in
         // An erasure would have to search the merged objects again.
-        engine?.allNodesSupportMerging == true && shard?.erasureMask == nil
+        shard?.erasureMask == nil
       })
     // What the tier knows of a log that was closed while idle is still true.
     let isKnown = owner.isOpen || owner.idleSince != nil

@@ -5,8 +5,8 @@ import Wire
 
 /// A lease that is being filled with records.
 struct LeaseDraft {
-  /// A batch takes no record that is this far from its first one in the same cursor. Version 0.3.0 fetches at most a
-  /// million offsets past the floor, so after a failover or rollback it could never complete a wider batch.
+  /// A batch takes no record that is this far from its first one in the same cursor.
+  /// This bounds the range that a new owner must read again to complete the batch.
   private static let batchReachMax: UInt64 = 500_000
 
   let index: UInt32

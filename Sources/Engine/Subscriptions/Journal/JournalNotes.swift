@@ -1,6 +1,6 @@
 // The record headers with which a webhook stores its endpoint's state and its attempts in the subscription's journal.
 //
-// Earlier releases read only the values of journal records, so they ignore these headers. See docs/dev/formats.md.
+// See docs/dev/formats.md.
 import Wire
 
 /// Attempts that the webhook runner has encoded.
@@ -55,7 +55,7 @@ struct JournalNotes: Sendable {
   /// When the first attempt after `base` was stored.
   private var firstAttemptAt: Timestamp?
 
-  /// Returns all segments, oldest first. `earliest` may be ahead of them after an earlier release trimmed the journal.
+  /// Returns all segments, oldest first. `earliest` may be ahead of them if a trim of the journal did not keep them.
   func segments(in offsets: Range<Offset>, now: Timestamp) -> [JournalSegment] {
     (closed + [openSegment(to: offsets.upperBound, now: now)]).filter {
       $0.offsets.upperBound > offsets.lowerBound

@@ -246,7 +246,7 @@ final class DeadLetterWriter {
   }
 
   private static func describe(_ error: AppendError, of target: Stream) -> String {
-    guard case .closed = error.rejection else { return "\(error)" }
+    guard case .closed = error else { return "\(error)" }
     return "the dead-letter stream \(target.name) is closed; set dead_letter to another stream"
   }
 

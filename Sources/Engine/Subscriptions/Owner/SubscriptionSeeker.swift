@@ -143,32 +143,13 @@ struct SubscriptionSeeker {
           switch result {
           case .success(let offset): offsets.append(offset)
           case .failure(.gone): return done.value(.failure(.streamReplaced))
-          case .failure(let error) where error.bucketFailure != nil:
-            return done.value(.failure(.unavailable(error.reason)))
+          case .failure(.bucket(let reason)): return done.value(.failure(.bucket(reason)))
           case .failure(let error):
             return done.value(.failure(.storage("shard \(shard): \(error)", applied: .no)))
           }
         }
         done.value(.success(offsets))
       }
-    }
-  }
-}
-
-extension SubscriptionError {
-  private static let unavailablePrefix = "The stream cannot be searched at the moment: "
-
-  /// A form of `storage`, because a new case would break programs that switch over this public type.
-  fileprivate static func unavailable(_ reason: String) -> SubscriptionError {
-    .storage(unavailablePrefix + reason, applied: .no)
-  }
-
-  /// Whether a search by time failed because the bucket did not respond.
-  package var isUnavailable: Bool {
-    if case .storage(let reason, _) = self {
-      reason.hasPrefix(Self.unavailablePrefix)
-    } else {
-      false
     }
   }
 }

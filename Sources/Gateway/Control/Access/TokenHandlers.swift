@@ -126,9 +126,6 @@ enum TokenDocument {
         }),
     ]
     if let limits = LimitsDocument.value(token.spec.limits) { document["limits"] = limits }
-    if let max = token.spec.queriesMax {
-      document["limits"] = (document["limits"] ?? [:]).merging(["queries": .int(max)])
-    }
     if let secret { document["secret"] = .string(secret.text) }
     return document
   }
@@ -138,12 +135,7 @@ enum TokenDocument {
     var fields = TokenFields()
     guard let body else { return fields }
     let object = try JSONFields(body, known: ["scopes", "expires_at", "labels", "limits"])
-    fields.limits = try LimitsDocument.changes(
-      in: object, LimitKind.allCases, allowing: ["queries"])
-    if let limits = try object.object("limits", known: nil), let value = limits["queries"] {
-      fields.queriesMax = .set(
-        value == .null ? nil : try limits.integer("queries", in: 1...LimitsDocument.countMax))
-    }
+    fields.limits = try LimitsDocument.changes(in: object, LimitKind.allCases)
     if let value = object["scopes"] { fields.scopes = .set(try scopes(value)) }
     if let value = object["expires_at"] {
       guard value != .null else {

@@ -9,15 +9,6 @@ enum BackupHandler {
     guard let backups = request.loop.gateway.attachedBackups else {
       throw Problem(.keptElsewhere, "The program that embeds this gateway provides no backups.")
     }
-    let nodes = request.loop.gateway.engine.services.cluster?.lastView?.nodes ?? []
-    if let earlier = nodes.first(where: { $0.messages < 3 }) {
-      throw Problem(
-        .keptElsewhere,
-        """
-        Node \(earlier.id) runs an earlier version of Millrace, which could purge records from \
-        NATS during a backup. Upgrade every node, and then retry.
-        """)
-    }
     BackupResponse(request, allowsCorruption: allowsCorruption).start(backups.source)
   }
 }

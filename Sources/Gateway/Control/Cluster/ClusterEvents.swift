@@ -3,16 +3,16 @@ import NIOCore
 import Synchronization
 import Wire
 
-public struct ClusterEvent: Sendable, Equatable {
+package struct ClusterEvent: Sendable, Equatable {
   /// The sequence number, which starts at 1 and has no gaps.
-  public let number: UInt64
-  public let name: String
+  package let number: UInt64
+  package let name: String
   /// The text of a JSON object.
-  public let data: String
+  package let data: String
 }
 
 /// A bounded, thread-safe list of recent events. Each event is encoded once.
-public final class ClusterEvents: Sendable {
+package final class ClusterEvents: Sendable {
   /// Enough for days of a quiet cluster, or the busiest minutes of a large one.
   static let countMax = 1000
 
@@ -27,11 +27,11 @@ public final class ClusterEvents: Sendable {
   let generation: UInt64
   private let state = Mutex(State())
 
-  public init(startedAt: Timestamp) { generation = UInt64(max(0, startedAt.milliseconds)) }
+  package init(startedAt: Timestamp) { generation = UInt64(max(0, startedAt.milliseconds)) }
 
   /// Adds an event about `node`, or about the whole cluster if it is nil. `facts` are additional members of the event's
   /// data.
-  public func add(_ name: String, _ node: NodeID?, _ facts: JSONObject = [:], at time: Timestamp) {
+  package func add(_ name: String, _ node: NodeID?, _ facts: JSONObject = [:], at time: Timestamp) {
     var data: JSONObject = ["at": .string(RFC3339.text(time))]
     if let node { data["node"] = .string(node.text) }
     for (name, value) in facts { data[name] = value }
@@ -46,7 +46,7 @@ public final class ClusterEvents: Sendable {
   }
 
   /// All retained events.
-  public var all: [ClusterEvent] { state.withLock { $0.events } }
+  package var all: [ClusterEvent] { state.withLock { $0.events } }
 
   /// Returns up to `countMax` retained events that follow `number`.
   func after(_ number: UInt64, countMax: Int) -> [ClusterEvent] {

@@ -43,7 +43,10 @@ enum ClusterHandlers {
       "unready": request.engine.unreadyOrFenced.map(JSONValue.string) ?? .null,
       "warnings": .array(warnings.map(JSONValue.string)),
       "remarks": .array(remarks.map(JSONValue.string)),
-      "features": .array(request.engine.features.map(JSONValue.string)),
+      "format": [
+        "version": .int(request.engine.storeFormat), "latest": .int(StoreFormat.latest),
+        "waiting_for": .texts(request.engine.upgrade?.waitingFor.map(\.text) ?? []),
+      ],
       "log_servers": request.engine.logServers.map { servers in
         var document: JSONObject = [
           "total": servers.total.map { .int($0) } ?? .null,
@@ -72,11 +75,38 @@ enum ClusterHandlers {
     if let refusal = PoolReport(request.loop.gateway)?.refusal {
       throw Problem(.featureUnsupported, HealthProblem.sentence(refusal))
     }
+    if request.engine.upgrade?.allowsRollback == true, request.engine.poolStatus?.isEnabled == false
+    {
+      throw Problem(
+        .featureUnsupported,
+        "Pools cannot be enabled during an upgrade. Upgrade the remaining nodes, and then retry.")
+    }
     let result: Result<Void, CatalogError> = await request.wait {
       request.engine.enablePools(on: request.executor, reply: $0)
     }
     if case .failure(let error) = result {
       throw Problem(error, noun: "cluster", notFound: .nodeNotFound)
+    }
+    request.respond(status(request))
+  }
+
+  /// `POST /v1/cluster:finish-upgrade`.
+  nonisolated(nonsending) static func finishUpgrade(_ request: Request) async throws(Problem) {
+    _ = try request.query([])
+    do throws(ClusterUpgrade.FinishError) {
+      try await request.engine.upgrade?.finish()
+    } catch {
+      switch error {
+      case .nodesRunning(let nodes):
+        let names = nodes.map(\.text).joined(separator: ", ")
+        throw Problem(
+          .featureUnsupported,
+          "These nodes still run the previous version: \(names). Upgrade or stop them, and retry.")
+      case .failed(let reason):
+        throw Problem(
+          .catalogFailed, "The upgrade has not finished: \(reason). Retry the request.",
+          applied: .maybe)
+      }
     }
     request.respond(status(request))
   }

@@ -2,26 +2,26 @@
 import Wire
 
 /// One node, as seen by this node.
-public struct NodeReport: Sendable, Equatable {
-  public enum Status: String, CaseIterable, Sendable { case alive, suspect, dead, leaving, left }
+package struct NodeReport: Sendable, Equatable {
+  package enum Status: String, CaseIterable, Sendable { case alive, suspect, dead, leaving, left }
 
-  public var id: NodeID
+  package var id: NodeID
   /// The status is `leaving` while the node hands over its resources.
-  public var status: Status
-  public var isDraining: Bool
+  package var status: Status
+  package var isDraining: Bool
   /// Whether the node can reach the cluster store. If not, other nodes serve its resources.
-  public var reachesStore = true
+  package var reachesStore = true
   /// The generation changes when the node restarts. The incarnation increases when the node announces new state.
-  public var generation: UInt64
-  public var incarnation: UInt64
+  package var generation: UInt64
+  package var incarnation: UInt64
   /// The node's HTTP URL, or nil if it advertises none.
-  public var address: String?
-  public var zone: String?
-  public var version: String?
+  package var address: String?
+  package var zone: String?
+  package var version: String?
   /// When the node entered its current status, as far as this node knows.
-  public var since: Timestamp
+  package var since: Timestamp
 
-  public init(
+  package init(
     id: NodeID, status: Status, isDraining: Bool = false, generation: UInt64, incarnation: UInt64,
     address: String?, zone: String?, version: String?, since: Timestamp
   ) {
@@ -38,32 +38,32 @@ public struct NodeReport: Sendable, Equatable {
 }
 
 /// The current state of the cluster, as seen by one node.
-public struct ClusterReport: Sendable, Equatable {
-  public enum Store: String, Sendable { case file, nats }
+package struct ClusterReport: Sendable, Equatable {
+  package enum Store: String, Sendable { case file, nats }
 
-  public struct View: Sendable, Equatable {
+  package struct View: Sendable, Equatable {
     /// Sixteen hexadecimal digits, which are equal on all nodes that have the same view.
-    public var id: String
-    public var nodes: [NodeID]
-    public init(id: String, nodes: [NodeID]) {
+    package var id: String
+    package var nodes: [NodeID]
+    package init(id: String, nodes: [NodeID]) {
       self.id = id
       self.nodes = nodes
     }
   }
 
   /// The cluster's name, or nil on a single server.
-  public var name: String?
-  public var store: Store
+  package var name: String?
+  package var store: Store
   /// The node that produced the report.
-  public var node: NodeID
+  package var node: NodeID
   /// The latest stable member list, or nil before the first one.
-  public var view: View?
+  package var view: View?
   /// The number of views adopted since startup.
-  public var viewChanges: Int
+  package var viewChanges: Int
   /// The nodes sorted by ID, including those that left or failed in the last few days.
-  public var nodes: [NodeReport]
+  package var nodes: [NodeReport]
 
-  public init(
+  package init(
     name: String?, store: Store, node: NodeID, view: View?, viewChanges: Int, nodes: [NodeReport]
   ) {
     self.name = name
@@ -74,16 +74,16 @@ public struct ClusterReport: Sendable, Equatable {
     self.nodes = nodes.sorted { $0.id < $1.id }
   }
 
-  public subscript(id: NodeID) -> NodeReport? { nodes.first { $0.id == id } }
+  package subscript(id: NodeID) -> NodeReport? { nodes.first { $0.id == id } }
 
   /// Whether another live node could take over the resources of `node`.
-  public func hasHeir(of node: NodeID) -> Bool {
+  package func hasHeir(of node: NodeID) -> Bool {
     nodes.contains { $0.id != node && $0.status == .alive }
   }
 }
 
 /// The reason why a node could not be drained or resumed.
-public enum DrainError: Error, Sendable, Equatable {
+package enum DrainError: Error, Sendable, Equatable {
   case unknown
   /// The node is dead or has left.
   case notThere
@@ -94,7 +94,7 @@ public enum DrainError: Error, Sendable, Equatable {
 }
 
 /// Provides cluster membership to the gateway. Implementations must be thread-safe.
-public protocol ClusterSource: AnyObject, Sendable {
+package protocol ClusterSource: AnyObject, Sendable {
   var report: ClusterReport { get }
   /// The membership events, or nil on a single server.
   var events: ClusterEvents? { get }

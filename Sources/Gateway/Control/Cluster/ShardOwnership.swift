@@ -1,30 +1,30 @@
 // Counts the shards, subscriptions, connectors and queries that each node owns.
 import Wire
 
-public struct ShardOwnership: Sendable, Equatable {
-  public struct Counts: Sendable, Equatable {
+package struct ShardOwnership: Sendable, Equatable {
+  package struct Counts: Sendable, Equatable {
     /// The shards of streams, not counting journals.
-    public var shards = 0
-    public var subscriptions = 0
-    public var connectors = 0
+    package var shards = 0
+    package var subscriptions = 0
+    package var connectors = 0
     /// Queries and views.
     package var queries = 0
-    public var isEmpty: Bool { self == Counts() }
-    public init() {}
+    package var isEmpty: Bool { self == Counts() }
+    package init() {}
   }
 
-  public private(set) var total = Counts()
-  public private(set) var nodes: [NodeID: Counts] = [:]
+  package private(set) var total = Counts()
+  package private(set) var nodes: [NodeID: Counts] = [:]
   /// The resources that currently have no owner.
-  public private(set) var nowhere = Counts()
+  package private(set) var nowhere = Counts()
   /// The reason why one of those resources has no owner.
-  public private(set) var reason: String?
+  package private(set) var reason: String?
 
   /// Creates empty counts.
-  public init() {}
+  package init() {}
 
   /// A node does this every second, so in a cluster it must not visit every stream.
-  public init(_ engine: Engine, here: NodeID) {
+  package init(_ engine: Engine, here: NodeID) {
     var own = Counts()
     if let cluster = engine.services.cluster {
       for (home, counts) in cluster.ownedCounts {
@@ -43,7 +43,7 @@ public struct ShardOwnership: Sendable, Equatable {
     if !own.isEmpty { nodes[here] = own }
   }
 
-  public subscript(node: NodeID) -> Counts { nodes[node] ?? Counts() }
+  package subscript(node: NodeID) -> Counts { nodes[node] ?? Counts() }
 
   private mutating func count(
     _ home: Engine.Home, _ own: inout Counts, _ kind: WritableKeyPath<Counts, Int>,

@@ -180,9 +180,7 @@ struct DurableCreation {
       confirm(existing)
     // The protocol's clients take status 409 to mean that the stream exists.
     case .failure(.limit(let reason)): throw Problem(.quotaFull, reason)
-    case .failure(let error):
-      throw error.unsupportedFeature.map { Problem(.catalogFailed, $0) }
-        ?? Problem(error, of: .stream)
+    case .failure(let error): throw Problem(error, of: .stream)
     }
   }
 

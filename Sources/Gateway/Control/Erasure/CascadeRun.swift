@@ -28,13 +28,8 @@ struct CascadeRun {
     if let id = root.erasures?.openCascades.id(of: keys) {
       run.origin = ErasureOrigin(stream: root.incarnation, id: id)
     }
-    do {
-      let release = try await run.prepareDeletes(in: plan.steps[0])
-      defer { release?(.success(())) }
-      try await run.perform(plan.steps[0])
-    }
-    for step in plan.steps.dropFirst() { try await run.perform(step) }
-    // The records that were in flight around a cycle have arrived by now.
+    try run.checkDeletes(in: plan.steps[0])
+    for step in plan.steps { try await run.perform(step) }
     for step in plan.steps where step.isInCycle { _ = try await run.erase(in: step.stream) }
     await run.askNodes(.forgetRejections(plan.steps.map(\.stream.name)))
     run.note(await request.engine.requestSweep(for: run.origin), in: "deleted resources")
@@ -57,25 +52,14 @@ struct CascadeRun {
 
   private init(keys: [[UInt8]], request: Request) { (self.keys, self.request) = (keys, request) }
 
-  /// The first `ErasureDelete` precedes the catalog entry that enables the feature, and an earlier release would take
-  /// it for a client's record. This enables the feature until the returned function is called.
-  /// - Throws: If a node lacks the feature, or if the stream would reject the erasure that hides those records.
-  private nonisolated(nonsending) func prepareDeletes(in step: CascadePlan.Step)
-    async throws(Problem) -> CatalogReply<Void>?
-  {
-    guard origin == .first, step.deletesInDestinations else { return nil }
+  /// - Throws: If the stream would reject the erasure that hides the step's delete records.
+  private func checkDeletes(in step: CascadePlan.Step) throws(Problem) {
+    guard origin == .first, step.deletesInDestinations else { return }
     do throws(CatalogError) {
       var trial = step.stream.erasures ?? StreamErasures()
       let ends = step.stream.shards.map { $0.tail + keys.count }
       try trial.add(
         keys, ends: ends, now: engine.catalog.time.now, keptDeletes: ends, origin: origin)
-      let enabled: Result<CatalogReply<Void>, CatalogError> = await request.wait { reply in
-        let ended: CatalogReply<Void> = { if let error = $0.failure { reply(.failure(error)) } }
-        engine.catalog.features.enable([.stateErasure], on: executor, reply: ended) {
-          reply(.success($0))
-        }
-      }
-      return try enabled.get()
     } catch {
       throw ResourceKind.stream.problem(error)
     }
@@ -126,7 +110,7 @@ struct CascadeRun {
   private nonisolated(nonsending) mutating func askNodes(_ question: NodeQuestion) async {
     for node in await request.askNodes(question).missing.keys.sorted() {
       let name = request.access.scopes.allow(.monitoring) ? "Node \(node)" : "A node"
-      let failure = "\(name) has not responded, or runs an earlier version."
+      let failure = "\(name) has not responded."
       if !failures.contains(failure) { failures.append(failure) }
     }
   }

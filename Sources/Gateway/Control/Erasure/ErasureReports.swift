@@ -123,7 +123,6 @@ struct ErasureReports {
     if let erasure = history.erasures.first(where: { $0.id == id }) {
       let status = history.stream.flatMap { request.engine.erasureStatus(of: $0) }
       result = ErasureHandlers.document(erasure, waitingFor: status?.waitingFor, parts: parts)
-      result["warning"] = request.engine.erasureWarning.map(JSONValue.string)
       result["missed_by"] = readers(erasure.missedBy)
       if history.stream == nil, erasure.completedAt == nil { deleted.insert(.stream) }
     }

@@ -76,11 +76,6 @@ struct VerificationStep: Sendable {
         NodeQuestion.verify(self, includesBucket: includesBucket).message, only: node,
         within: Self.timeout, on: executor, decode: { try? JSONValue.parse($0) },
         reply: { poll in
-          guard poll.missing[node] != .unsupported else {
-            return reply([
-              "interrupted": .string("node \(node) runs an earlier version; upgrade it")
-            ])
-          }
           finish(
             poll.answers.first?.answer ?? ["interrupted": .string("node \(node) did not respond")])
         })

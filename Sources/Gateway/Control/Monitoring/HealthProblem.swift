@@ -37,6 +37,7 @@ struct HealthProblem: Sendable {
     case nodeNotReady = "node_not_ready"
     case nodeDown = "node_down"
     case nodeUnreachable = "node_unreachable"
+    case upgradeUnfinished = "upgrade_unfinished"
     case natsServerDown = "nats_server_down"
     case natsServerCatchingUp = "nats_server_catching_up"
     case natsVersionUnsafe = "nats_version_unsafe"

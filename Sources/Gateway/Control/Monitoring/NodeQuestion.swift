@@ -42,9 +42,7 @@ enum NodeQuestion: Sendable {
       case .forgetRejections(let names): ["forget_rejections": .array(names.map(JSONValue.string))]
       case .awaitDeadLetters(let names): ["await_dead_letters": .texts(names)]
       case .inboxesAccepted(let names): ["inboxes_accepted": .array(names.map(JSONValue.string))]
-      // An older node would reject the question if it had the scope `streams:erase`.
-      case .problems(let scopes):
-        ["problems": .string(Scopes(scopes.all.filter { $0.right != .eraseStreams }).text)]
+      case .problems(let scopes): ["problems": .string(scopes.text)]
       case .subscriptions(let all):
         ["subscriptions": .array(all.map { [.string($0.name), "\($0.incarnation)"] })]
       case .unreadableShards(let scopes): ["unreadable_shards": .string(scopes.text)]

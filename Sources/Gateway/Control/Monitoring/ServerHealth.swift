@@ -24,6 +24,7 @@ struct ServerHealth {
     checkBucket()
     checkNode()
     checkCluster()
+    checkUpgrade()
     checkPools()
   }
 
@@ -154,6 +155,20 @@ struct ServerHealth {
         .jwtKeysStale, .warning,
         "The JWT signing keys were last fetched \(HealthProblem.text(.seconds(age))) ago.",
         next: "Find the cause in the log of the server, and do not restart it until that is fixed.")
+    }
+  }
+
+  /// An upgrade that still has running nodes to replace is no problem.
+  private mutating func checkUpgrade() {
+    let waiting = engine.upgrade?.waitingFor ?? []
+    guard Set(waiting).isDisjoint(with: report.view?.nodes ?? []) else { return }
+    for node in waiting {
+      add(
+        .upgradeUnfinished, .warning,
+        "The store's migration waits for node \(node), which was stopped before it was upgraded.",
+        next: "Start the node with the new version. If it was removed permanently, run `millrace "
+          + "cluster finish-upgrade`, after which the cluster cannot be rolled back.",
+        on: .init(kind: .node, name: node.text), isShared: true)
     }
   }
 

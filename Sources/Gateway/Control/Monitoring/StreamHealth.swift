@@ -73,19 +73,12 @@ enum StreamHealth {
     guard let status = engine.erasureStatus(of: stream), let oldest = status.pending.first
     else { return nil }
     let elapsed = now - (status.startsBy ?? oldest.requestedAt)
-    // While a node cannot relocate shards, the bytes stay in NATS until tiering or retention passes them.
-    let window: Duration? =
-      engine.erasureWarning != nil
-      ? [stream.spec.tier?.local, stream.spec.retention.age].compactMap { $0 }.min() : .zero
-    guard elapsed > (window.map { $0 + removalTimeMax } ?? .seconds(5)) else { return nil }
+    guard elapsed > removalTimeMax else { return nil }
     return HealthProblem(
       kind: .erasureStuck, severity: .warning, resource: .init(kind: .stream, name: stream.name),
       since: oldest.requestedAt,
       message: "Erased records are unreadable, but their bytes are still stored after "
         + "\(HealthProblem.text(now - oldest.requestedAt)). \(status.waitingFor ?? "")",
-      nextStep: window == nil
-        ? "The stream has no age limit, so NATS keeps the bytes. Upgrade every node, turn on "
-          + "tiering, set a retention period, or trim the stream."
-        : "Fix the reported cause. The removal then continues automatically.")
+      nextStep: "Fix the reported cause. The removal then continues automatically.")
   }
 }

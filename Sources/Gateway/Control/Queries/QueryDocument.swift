@@ -28,7 +28,6 @@ enum QueryDocument {
     if !inputs.allSatisfy({ request.may(.readStreams, $0) }) {
       status["warnings"] = nil
       if var error = status["last_error"]?.asObject {
-        // A node of version 0.2 sends no redacted message.
         error["message"] = redacted ?? .string(HealthProblem.hiddenDetail)
         status["last_error"] = .object(error)
       }

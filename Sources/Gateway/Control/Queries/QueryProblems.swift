@@ -4,7 +4,7 @@ import Wire
 extension Problem {
   init(_ error: CatalogError, of kind: ContinuousQuery.Kind) {
     self.init(error, noun: kind.rawValue, notFound: kind.notFound)
-    if case .invalid(field: "sql", let reason) = error, error.unsupportedFeature == nil {
+    if case .invalid(field: "sql", let reason) = error {
       self.init(SQLError(.invalid, reason), text: nil)
     }
   }

@@ -16,12 +16,9 @@ extension ResourceKind {
 
   func problem(_ error: CatalogError) -> Problem {
     switch self {
-    case .stream: Problem(error, of: .stream)
-    case .subscription: Problem(error, of: .subscription)
-    case .connector: Problem(error, of: .connector)
-    case .token: Problem(error, of: .token)
-    case .query: Problem(error, of: .query)
-    case .view: Problem(error, of: .view)
+    case .stream, .subscription, .connector, .token: Problem(error, of: self)
+    case .query: Problem(error, of: ContinuousQuery.Kind.query)
+    case .view: Problem(error, of: ContinuousQuery.Kind.view)
     case .inbox: Problem(inbox: error)
     }
   }

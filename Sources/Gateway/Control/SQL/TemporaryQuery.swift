@@ -152,7 +152,7 @@ final class TemporaryQuery {
 
   private func begin(_ plan: ContinuousPlan, with opened: Result<StepSource, CatalogError>) {
     switch opened {
-    case .failure(let error): fail(Problem(error, of: .query))
+    case .failure(let error): fail(ResourceKind.query.problem(error))
     case .success(let source):
       guard let consumer else { return source.stop() }
       self.source = source

@@ -57,7 +57,7 @@ enum StreamHandlers {
   nonisolated(nonsending) private static func refreshIfClosed(_ stream: Stream, _ request: Request)
     async
   {
-    guard request.engine.isClustered, request.engine.mayHaveClosedStreams,
+    guard request.engine.isClustered,
       let unknown = stream.shards.first(where: { $0.finalTail == nil })
     else { return }
     try? await request.refreshShards([unknown], within: .seconds(2))

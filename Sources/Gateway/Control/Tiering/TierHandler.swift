@@ -55,14 +55,31 @@ enum TierHandler {
     request.respond(document, headers: Request.noCache)
   }
 
-  /// - Throws: `tier_not_configured` if `fields` turn tiering on and the server has no bucket.
+  /// - Throws: `tier_not_configured` if `fields` turn tiering on and the server has no bucket, or
+  ///   `feature_unsupported` if another node has none.
   static func checkBucket(for fields: StreamFields, _ engine: Engine) throws(Problem) {
-    guard case .set(.some) = fields.tierLocal, engine.tier == nil else { return }
+    guard case .set(.some) = fields.tierLocal else { return }
+    guard engine.tier == nil else { return try checkOtherNodes(engine) }
     throw Problem(
       .tierNotConfigured,
       "The setting \"tier\" requires a bucket, and the server has none. Start it with "
         + "--tier-url s3://BUCKET/PREFIX, or omit the setting.",
       facts: [("pointer", .text("/tier"))])
+  }
+
+  /// Once a stream is tiered, a node without a bucket cannot start and owns no shards.
+  private static func checkOtherNodes(_ engine: Engine) throws(Problem) {
+    guard let cluster = engine.services.cluster, !engine.catalog.ledger.hasTieredStreams else {
+      return
+    }
+    if let node = cluster.lastView?.nodes.first(where: { !$0.hasBucket }) {
+      throw Problem(
+        .featureUnsupported,
+        "The setting \"tier\" requires a bucket on every node, but node \(node.id) has none. "
+          + "Restart it with --tier-url or stop it, and then retry.")
+    }
+    // Without a quorum, this node does not know the other nodes.
+    if let refusal = cluster.refusal { throw Problem(.failed(refusal, applied: .no), of: .stream) }
   }
 
   /// Explains the combined effect of tiering and retention, because users may expect the bucket to keep everything.

@@ -82,16 +82,11 @@ package final class Access: Sendable {
   /// The header in which a forwarding node sends the client's name and scopes.
   static let header = "millrace-access"
 
-  /// Omits the newer scopes that `route` cannot need. An older node would grant nothing if it saw an unknown scope.
-  func forwardedHeader(for route: Route) -> String {
-    let omitted = Rights([.runSQL, .manageQueries, .createStreams, .operateWebhooks, .eraseStreams])
-      .subtracting(
-        route.needs ?? [])
-    return (holder ?? "-") + " "
-      + scopes.all.filter { !omitted.contains($0.right) }.map(\.text).joined(separator: " ")
+  var forwardedHeader: String {
+    (holder ?? "-") + " " + scopes.all.map(\.text).joined(separator: " ")
   }
 
-  /// - Parameter text: nil if the forwarding node's version has no tokens.
+  /// A missing header grants nothing.
   fileprivate convenience init(forwardedHeader text: String?) {
     let parts = (text ?? "").split(separator: " ", maxSplits: 1)
     let scopes = parts.count == 2 ? Scopes(String(parts[1])) : nil
@@ -188,10 +183,7 @@ final class AccessControl {
   func admit(_ request: Request, to route: Route) throws(Problem) {
     guard let needed = route.needs else { return }
     if request.isForwarded {
-      let text = request.head.sharedHeaders[Access.header]
-      // Older nodes do not authenticate clients and do not send this header.
-      request.access =
-        text == nil && !gateway.requiresAuthentication ? .anybody : Access(forwardedHeader: text)
+      request.access = Access(forwardedHeader: request.head.sharedHeaders[Access.header])
     } else if gateway.requiresAuthentication {
       do throws(Problem) {
         request.access = try access(for: request.head)

@@ -389,7 +389,7 @@ package final class AuditTrail: Sendable {
 
 extension Gateway {
   /// Records that a token was created from the command line instead of through the API.
-  public func noteToken(_ name: String) {
+  package func noteToken(_ name: String) {
     let entry = AuditEntry(
       time: clock.now, node: configuration.nodeName, operation: "ensureToken", method: "PUT",
       path: "/v1/tokens/\(name)",

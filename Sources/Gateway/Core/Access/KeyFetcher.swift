@@ -5,7 +5,7 @@ import Synchronization
 import Wire
 
 /// Parses keys on its own thread. A request waits for a fetch only if its token's key is unknown.
-public final class KeyFetcher: Sendable {
+package final class KeyFetcher: Sendable {
   private struct State {
     var isFetching = false
     /// The time of the last successful fetch, or the start time before the first one.
@@ -39,7 +39,7 @@ public final class KeyFetcher: Sendable {
   private let state = Mutex(State())
 
   /// - Parameter target: a URL that `target(url:)` has validated.
-  public init(
+  package init(
     _ target: OutboundTarget, userAgent: String, trust: TrustStore, clock: any TimeSource,
     logger: Logger
   ) {
@@ -76,7 +76,7 @@ public final class KeyFetcher: Sendable {
   private static let thisMachine = ["127.0.0.0/8", "::1/128"].compactMap { AddressRange($0) }
 
   /// Validates a key set URL. It must use https or loopback, because an attacker who can replace keys can forge tokens.
-  public static func target(url: String) throws(OutboundURLError) -> OutboundTarget {
+  package static func target(url: String) throws(OutboundURLError) -> OutboundTarget {
     let target = try OutboundTarget(url: url)
     if target.isTLS { return target }
     let isHere =

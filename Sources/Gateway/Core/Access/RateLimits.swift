@@ -75,7 +75,7 @@ extension Request {
       let quota = token.quota
     else { return [] }
     var holds: [Quota.Hold?] = []
-    if isNew, let max = quota.queriesMax {
+    if isNew, let max = quota.limits[.queries] {
       guard let hold = engine.holdQuery(quota, of: token.name, access.scopes) else {
         var problem = Problem(
           .quotaFull,
@@ -187,6 +187,7 @@ extension Problem {
         "is limited to \(max) \(isStream ? "appends" : "requests") per second"
       case .bytesPerSecond: "is limited to \(max) bytes per second"
       case .liveConnections: "is limited to \(max) live connections; close one first"
+      case .queries: "is limited to \(max) queries and views; delete one first"
       case .streams:
         "cannot create a stream while it can manage or has created \(max) or more streams"
       case .storedBytes:
@@ -271,9 +272,9 @@ package enum LimitsDocument {
 
   /// Parses the field `limits` of `document`. A null value removes that limit.
   package static func changes(
-    in document: JSONFields, _ kinds: [LimitKind], allowing others: [String] = []
+    in document: JSONFields, _ kinds: [LimitKind]
   ) throws(Problem) -> Field<LimitChanges> {
-    guard let object = try document.object("limits", known: kinds.map(\.rawValue) + others)
+    guard let object = try document.object("limits", known: kinds.map(\.rawValue))
     else { return .absent }
     var changes: LimitChanges = [:]
     for kind in kinds {

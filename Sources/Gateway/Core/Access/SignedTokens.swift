@@ -4,23 +4,23 @@ import Synchronization
 import Wire
 
 /// The requirements for a JWT, and the mapping from its claims to scopes.
-public struct SignedTokenRules: Sendable, Equatable {
+package struct SignedTokenRules: Sendable, Equatable {
   /// The token's `aud` must include at least one of these.
-  public var audiences: [String]
+  package var audiences: [String]
   /// The required `iss`. If nil, any issuer is accepted.
-  public var issuer: String?
+  package var issuer: String?
   /// The claims that hold scopes, each as a name or a JSON pointer.
-  public var scopeClaims = ["scope", "scp"]
+  package var scopeClaims = ["scope", "scp"]
   /// Maps claim values, such as group names, to scopes. A mapping takes precedence over parsing the value as a scope.
-  public var meanings: [String: [Scope]] = [:]
+  package var meanings: [String: [Scope]] = [:]
   /// The tolerated clock skew.
-  public var leeway = Duration.seconds(60)
+  package var leeway = Duration.seconds(60)
   /// Whether a token's name in the audit log includes `issuer`, because a subject is unique only within its issuer.
-  public var qualifiesSubjects = false
+  package var qualifiesSubjects = false
   /// Whether ID tokens are accepted. Some issuers, such as Dex, give their access tokens the same claims.
-  public var acceptsIDTokens = false
+  package var acceptsIDTokens = false
 
-  public init(for audiences: [String]) { self.audiences = audiences }
+  package init(for audiences: [String]) { self.audiences = audiences }
 }
 
 /// Why a JWT was rejected. The messages are sent to the client.
@@ -49,7 +49,7 @@ package struct TrustedIssuer: Sendable {
 }
 
 /// Verifies JWTs, and caches each valid one until it expires. Safe to call from any thread.
-public final class SignedTokens: Sendable {
+package final class SignedTokens: Sendable {
   private struct Signer {
     let key: SignatureKey
     let identity = TokenSigner()
@@ -75,7 +75,7 @@ public final class SignedTokens: Sendable {
   private let sealing = HMACKey(SecretBytes.generate(count: 32))
 
   /// Accepts the tokens of a single issuer.
-  public init(
+  package init(
     _ rules: SignedTokenRules, keys: [SignatureKey], fetcher: KeyFetcher?, clock: any TimeSource
   ) {
     issuers = [TrustedIssuer(rules, fetcher: fetcher)]
@@ -102,14 +102,14 @@ public final class SignedTokens: Sendable {
   }
 
   /// Replaces the first issuer's keys from files. Tokens that a removed key signed become invalid.
-  public func configure(_ keys: [SignatureKey]) { configure(byIssuer: [keys]) }
+  package func configure(_ keys: [SignatureKey]) { configure(byIssuer: [keys]) }
 
   /// Replaces the keys from files of each issuer, in the order of the initializer's `issuers`.
   package func configure(byIssuer keys: [[SignatureKey]]) {
     for (index, keys) in keys.enumerated() { take(keys, as: \.configured[index]) }
   }
 
-  public func stop() { for issuer in issuers { issuer.fetcher?.stop() } }
+  package func stop() { for issuer in issuers { issuer.fetcher?.stop() } }
 
   /// The age of the oldest fetched key set.
   package var metrics: [MetricSample] {

@@ -31,12 +31,11 @@ package struct AccessSeal: Sendable {
   /// Keeps a URL with the ticket within the size limit of a request line.
   package static let conditionBytesMax = 2048
   private static let textBytesMax = 8192
-  /// Replaces the purpose of a ticket that has a condition. Older nodes do not know this value, so they reject the
-  /// ticket instead of ignoring the condition.
+  /// Replaces the purpose of a ticket that has a condition.
   private static let pinnedTicket: UInt8 = 3
-  /// The same for a condition on rows. Some older nodes know `pinnedTicket`, but apply its condition only to records.
+  /// The same for a condition on rows.
   private static let pinnedRowsTicket: UInt8 = 5
-  /// Is added to the purpose of a reusable ticket, which older nodes therefore reject.
+  /// Is added to the purpose of a reusable ticket.
   private static let reusableBit: UInt8 = 0x80
   private static let nonceBytes = 16
   private static let codeBytes = 16

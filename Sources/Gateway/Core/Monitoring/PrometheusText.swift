@@ -1,11 +1,11 @@
 // Writes metric samples in the Prometheus text exposition format 0.0.4.
 import NIOCore
 
-public enum PrometheusText {
-  public static let contentType = "text/plain; version=0.0.4; charset=utf-8"
+package enum PrometheusText {
+  package static let contentType = "text/plain; version=0.0.4; charset=utf-8"
 
   /// Writes `samples`, grouped by name under one HELP and TYPE header.
-  public static func write(_ samples: [MetricSample], into buffer: inout ByteBuffer) {
+  package static func write(_ samples: [MetricSample], into buffer: inout ByteBuffer) {
     var names: [String] = []
     var byName: [String: [MetricSample]] = [:]
     for sample in samples {

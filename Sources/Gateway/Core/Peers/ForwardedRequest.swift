@@ -228,7 +228,7 @@ private final class ForwardAttempt: PeerTransfer {
     let method = request.isHead && route.staysOpen == nil ? "GET" : head.method
     var fields = head.sharedHeaders.fields.filter { !Self.ownFields.contains($0.name) }
     fields.append((RequestID.name, request.exchange.requestID))
-    fields.append((Access.header, request.access.forwardedHeader(for: route)))
+    fields.append((Access.header, request.access.forwardedHeader))
     if let timeLeft = request.timeLeft {
       fields.append((ClientDeadline.forwardedHeader, String(max(1, timeLeft.milliseconds))))
     }

@@ -4,24 +4,24 @@ import NIOCore
 import Wire
 
 /// The address of a node's HTTP listener.
-public struct PeerAddress: Sendable, Hashable, CustomStringConvertible {
+package struct PeerAddress: Sendable, Hashable, CustomStringConvertible {
   /// An IP address or host name. An IPv6 address has no brackets.
-  public var host: String
-  public var port: Int
-  public var isTLS: Bool
-  public init(host: String, port: Int, isTLS: Bool) {
+  package var host: String
+  package var port: Int
+  package var isTLS: Bool
+  package init(host: String, port: Int, isTLS: Bool) {
     self.host = host
     self.port = port
     self.isTLS = isTLS
   }
 
   /// The address as a URL, such as `https://10.0.0.7:8420`.
-  public var description: String { (isTLS ? "https://" : "http://") + authority }
+  package var description: String { (isTLS ? "https://" : "http://") + authority }
   var authority: String { (host.contains(":") ? "[\(host)]" : host) + ":\(port)" }
 }
 
 /// Each event loop has its own connection to each node that it calls, so a call never changes threads.
-public final class PeerClients: PeerNetwork {
+package final class PeerClients: PeerNetwork {
   let directory: PeerDirectory
   private let loops: [ObjectIdentifier: Confined<PeerLoop>]
   /// Serves callers whose executor is not an event loop.
@@ -30,7 +30,7 @@ public final class PeerClients: PeerNetwork {
   /// - Parameters:
   ///   - node: the local node.
   ///   - executors: the event loops that make calls. There must be at least one.
-  public init(
+  package init(
     as node: NodeID, secret: PeerSecret, on executors: [EventLoopExecutor], logger: Logger
   ) {
     precondition(!executors.isEmpty, "calls need an event loop")
@@ -44,17 +44,17 @@ public final class PeerClients: PeerNetwork {
 
   /// Replaces the addresses of all other nodes, and may be called from any thread. Calls in flight to a node that is no
   /// longer listed fail with `.lost`.
-  public func know(_ nodes: [NodeID: PeerAddress]) {
+  package func know(_ nodes: [NodeID: PeerAddress]) {
     directory.write(nodes)
     for loop in loops.values { loop.executor.execute { loop.value.addressesChanged() } }
   }
 
   /// Replaces the cluster keys. Connections stay open, except that incoming ones that authenticated with a removed key
   /// are closed within minutes.
-  public func use(_ secret: PeerSecret) { directory.secret = secret }
+  package func use(_ secret: PeerSecret) { directory.secret = secret }
 
   /// Closes every connection and fails all pending calls. Returns once every event loop has done so.
-  public func stop() async {
+  package func stop() async {
     directory.write([:])
     for loop in loops.values {
       await withCheckedContinuation { continuation in
@@ -74,7 +74,7 @@ public final class PeerClients: PeerNetwork {
 
   // MARK: Calls
 
-  public func call(
+  package func call(
     _ node: NodeID, _ message: ByteBuffer, within time: Duration, on executor: any Executor,
     reply: @escaping @Sendable (Result<ByteBuffer, PeerError>) -> Void
   ) {
@@ -88,7 +88,7 @@ public final class PeerClients: PeerNetwork {
     }
   }
 
-  public func stream(
+  package func stream(
     _ node: NodeID, _ message: ByteBuffer, on executor: any Executor,
     receive: @escaping @Sendable (PeerEvent) -> Void
   ) -> PeerStream {

@@ -26,8 +26,6 @@ final class PeerConnection: ChannelInboundHandler {
   private var outgoing = ByteBuffer()
   private var isWritable = true
   private var isDirty = false
-  /// Whether the peer has confirmed that it supports `PeerBundle`.
-  private(set) var supportsBundles = false
   /// Ticks since the last input, counted only while requests are in flight.
   private var silentTicks = 0
   private var handshakeTicks = 0
@@ -114,17 +112,8 @@ final class PeerConnection: ChannelInboundHandler {
         return connection.close("the peer does not have the cluster key")
       }
       connection.stage = .ready
-      connection.probeBundleSupport()
       connection.link.ready(connection)
     }
-  }
-
-  private func probeBundleSupport() {
-    if session.isRetiring { return }
-    session.send(
-      UnaryTransfer(PeerPath.calls, ByteBuffer(), deadline: .distantFuture) { [weak self] result in
-        if case .success = result { self?.supportsBundles = true }
-      })
   }
 
   private func call(

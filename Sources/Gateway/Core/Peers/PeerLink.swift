@@ -43,7 +43,7 @@ final class PeerLink {
   /// Adds `call` to the current bundle if possible, and otherwise sends it on its own.
   func gather(_ call: UnaryTransfer) {
     if !bundle.hasRoom(for: call) { sendBundle() }
-    guard current?.supportsBundles == true, bundle.hasRoom(for: call) else { return send(call) }
+    guard current?.isReady == true, bundle.hasRoom(for: call) else { return send(call) }
     if bundle.calls.isEmpty { loop.eventLoop.assumeIsolated().execute { self.sendBundle() } }
     bundle.add(call)
   }

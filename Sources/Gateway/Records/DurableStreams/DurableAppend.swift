@@ -45,7 +45,7 @@ package enum DurableAppend {
   ) {
     request.refresh(stream) { _ throws(Problem) in
       guard let tail = stream.shards[0].finalTail else { throw mismatch }
-      throw withHeaders(Problem(AppendError.rejected(.closed(tail: tail))), stream, producer)
+      throw withHeaders(Problem(AppendError.closed(tail: tail)), stream, producer)
     }
   }
 

@@ -88,7 +88,7 @@ private final class MultiReadStart {
       _ = try cursor.countRemovedFromSummary(streams, selection, request.access.scopes)
       let unfinished = streams.filter(cursor.mayHaveEvents)
       // A node of a cluster learns which streams are closed only when it resolves them.
-      if !request.engine.isClustered || !request.engine.mayHaveClosedStreams {
+      if !request.engine.isClustered {
         try checkLimit(unfinished.filter(isFollowed))
       }
       if request.engine.isClustered || !isResuming {

@@ -1,14 +1,14 @@
 // Prevents server-side request forgery: outbound requests may reach only public addresses and allowed ranges.
 
 /// The policy is applied to the exact address of each connection, so DNS rebinding and redirects cannot bypass it.
-public struct EgressPolicy: Sendable, Equatable {
+package struct EgressPolicy: Sendable, Equatable {
   /// Ranges that are allowed even if they are not public.
-  public var allowed: [AddressRange]
+  package var allowed: [AddressRange]
 
-  public init(allowing allowed: [AddressRange] = []) { self.allowed = allowed }
+  package init(allowing allowed: [AddressRange] = []) { self.allowed = allowed }
 
   /// Returns the kind of a blocked address, such as "loopback", or nil if the address is allowed.
-  public func refusal(of address: IPAddress) -> String? {
+  package func refusal(of address: IPAddress) -> String? {
     if allowed.contains(where: { $0.contains(address) }) { return nil }
     // Packets for an IPv6 address with an embedded IPv4 address go to that IPv4 address.
     if let embedded = Self.embeddedIPv4(of: address) { return refusal(of: embedded) }

@@ -1,7 +1,7 @@
 // IPv4 and IPv6 addresses and CIDR ranges.
 import Glibc
 
-public struct IPAddress: Hashable, Sendable, CustomStringConvertible {
+package struct IPAddress: Hashable, Sendable, CustomStringConvertible {
   /// The upper 64 bits of an IPv6 address. An IPv4 address uses only the lower 32 bits of `low`.
   let high: UInt64
   let low: UInt64
@@ -21,7 +21,7 @@ public struct IPAddress: Hashable, Sendable, CustomStringConvertible {
 
   /// Parses the standard notation, such as "127.0.0.1" or "::1". Rejects brackets, zones, and hexadecimal or short
   /// IPv4.
-  public init?(_ text: String) {
+  package init?(_ text: String) {
     var ipv4 = in_addr()
     if inet_pton(AF_INET, text, &ipv4) == 1 {
       self.init(ipv4: UInt32(bigEndian: ipv4.s_addr))
@@ -58,7 +58,7 @@ public struct IPAddress: Hashable, Sendable, CustomStringConvertible {
   /// The lower 32 bits as an IPv4 address.
   var lowIPv4: IPAddress { IPAddress(ipv4: UInt32(truncatingIfNeeded: low)) }
 
-  public var description: String {
+  package var description: String {
     withUnsafeTemporaryAllocation(of: CChar.self, capacity: Int(INET6_ADDRSTRLEN)) { text in
       if isIPv6 {
         var parts = (high.bigEndian, low.bigEndian)
@@ -73,12 +73,12 @@ public struct IPAddress: Hashable, Sendable, CustomStringConvertible {
 }
 
 /// A CIDR range of IPv4 or IPv6 addresses.
-public struct AddressRange: Hashable, Sendable, CustomStringConvertible {
+package struct AddressRange: Hashable, Sendable, CustomStringConvertible {
   let first: IPAddress
   let prefixBits: Int
 
   /// Parses a range such as "10.0.0.0/8" or "fc00::/7". The prefix length is required, and no host bits may be set.
-  public init?(_ text: String) {
+  package init?(_ text: String) {
     let parts = text.split(separator: "/", omittingEmptySubsequences: false)
     guard parts.count == 2, let address = IPAddress(String(parts[0])),
       let bits = Int(parts[1]), parts[1] == String(bits), bits >= 0,
@@ -106,7 +106,7 @@ public struct AddressRange: Hashable, Sendable, CustomStringConvertible {
     return address.high & high == first.high && address.low & low == first.low
   }
 
-  public var description: String { "\(first)/\(prefixBits)" }
+  package var description: String { "\(first)/\(prefixBits)" }
 
   private var mask: (high: UInt64, low: UInt64) {
     func ones(_ count: Int) -> UInt64 {

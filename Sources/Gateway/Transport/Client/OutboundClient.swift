@@ -7,14 +7,14 @@ import Wire
 
 /// Safe to call from any thread. Every address is checked against the egress policy before it is connected to.
 /// - SeeAlso: docs/decisions/009-libcurl.md
-public final class OutboundClient: Sendable {
-  public typealias Reply = @Sendable (Result<OutboundAnswer, OutboundFailure>) -> Void
+package final class OutboundClient: Sendable {
+  package typealias Reply = @Sendable (Result<OutboundAnswer, OutboundFailure>) -> Void
 
   private let inbox: OutboundInbox
   private let thread: Mutex<pthread_t?>
 
   /// Starts the thread, which runs until `stop`.
-  public init(_ settings: OutboundSettings, trust: TrustStore) {
+  package init(_ settings: OutboundSettings, trust: TrustStore) {
     let inbox = OutboundInbox()
     self.inbox = inbox
     var thread = pthread_t()
@@ -34,7 +34,7 @@ public final class OutboundClient: Sendable {
 
   /// Sends `request`. `reply` is called exactly once, on `executor`.
   @discardableResult
-  public func send(
+  package func send(
     _ request: OutboundRequest, on executor: any Executor, reply: @escaping Reply
   ) -> OutboundTicket {
     let call = OutboundCall(request, executor, reply)
@@ -43,11 +43,11 @@ public final class OutboundClient: Sendable {
   }
 
   /// The client's current metrics.
-  public var figures: OutboundMetrics { inbox.figures.withLock { $0 } }
+  package var figures: OutboundMetrics { inbox.figures.withLock { $0 } }
 
   /// Fails all current and future requests with `.stopped`, closes every connection, and ends the thread. This blocks
   /// for a few milliseconds, and must not be called on the client's own thread.
-  public func stop() {
+  package func stop() {
     guard
       let thread = thread.withLock({ thread in
         defer { thread = nil }
@@ -60,21 +60,21 @@ public final class OutboundClient: Sendable {
 }
 
 /// A handle for cancelling a request.
-public struct OutboundTicket: Sendable {
+package struct OutboundTicket: Sendable {
   fileprivate let call: OutboundCall
   fileprivate let inbox: OutboundInbox
 
   /// Cancels the request. Its result is `.cancelled` unless it has already completed.
-  public func cancel() { _ = inbox.post(.cancel(call)) }
+  package func cancel() { _ = inbox.post(.cancel(call)) }
 }
 
 /// The client's metrics: gauges, and counters since it started.
-public struct OutboundMetrics: Sendable, Equatable {
-  public var inFlight = 0
-  public var waiting = 0
-  public var requests: UInt64 = 0
-  public var connections: UInt64 = 0
-  public var refusedAddresses: UInt64 = 0
+package struct OutboundMetrics: Sendable, Equatable {
+  package var inFlight = 0
+  package var waiting = 0
+  package var requests: UInt64 = 0
+  package var connections: UInt64 = 0
+  package var refusedAddresses: UInt64 = 0
 }
 
 private final class ThreadStart: Sendable {

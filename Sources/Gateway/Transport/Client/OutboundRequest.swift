@@ -4,13 +4,13 @@ import NIOCore
 import Wire
 
 /// A request to an external server. Its headers and body are passed to libcurl without copying.
-public struct OutboundRequest: Sendable {
-  public var method = "POST"
-  public var target: OutboundTarget
-  public var headers: OutboundHeaders
-  public var body: ByteBuffer
+package struct OutboundRequest: Sendable {
+  package var method = "POST"
+  package var target: OutboundTarget
+  package var headers: OutboundHeaders
+  package var body: ByteBuffer
   /// The time limit from DNS resolution to the last byte of the response. Time spent queued does not count.
-  public var timeout: Duration
+  package var timeout: Duration
   /// The client certificate and additional CAs. Only requests with equal values share a connection or TLS session.
   package var tls: WebhookTLS?
   /// Whether the ranges that the egress policy allows are blocked for this request.
@@ -19,7 +19,7 @@ public struct OutboundRequest: Sendable {
   /// for all of its requests or for none.
   package var stallTimeout: Duration?
 
-  public init(
+  package init(
     to target: OutboundTarget, headers: OutboundHeaders, body: ByteBuffer, timeout: Duration
   ) {
     self.target = target
@@ -30,33 +30,33 @@ public struct OutboundRequest: Sendable {
 }
 
 /// An HTTP response with any status, including 3xx, 4xx and 5xx.
-public struct OutboundAnswer: Sendable {
-  public var status: Int
+package struct OutboundAnswer: Sendable {
+  package var status: Int
   /// The raw `Retry-After` header. Set only for status 429 and 503.
-  public var retryAfter: String?
+  package var retryAfter: String?
   /// The raw `Location` header of a redirect.
-  public var location: String?
+  package var location: String?
   /// The raw `Cache-Control` header. Set only for responses to GET.
-  public var cacheControl: String?
+  package var cacheControl: String?
   /// The first `OutboundSettings.answerBytesMax` bytes of the body.
-  public var body: ByteBuffer
+  package var body: ByteBuffer
   /// Whether the body was truncated.
-  public var isCut: Bool
-  public var latency: Duration
+  package var isCut: Bool
+  package var latency: Duration
   /// The server's IP address.
-  public var remoteAddress: String
-  public var protocolVersion: OutboundProtocol
+  package var remoteAddress: String
+  package var protocolVersion: OutboundProtocol
   /// The pause that a 429 response asks for, if `retryAfter` does not state it in the standard way.
   package var rateLimitPause: Duration?
   /// The values of `OutboundSettings.keptHeaders`.
   package var headers: [String: String] = [:]
 }
 
-public enum OutboundProtocol: String, Sendable { case http1 = "HTTP/1.1", http2 = "HTTP/2" }
+package enum OutboundProtocol: String, Sendable { case http1 = "HTTP/1.1", http2 = "HTTP/2" }
 
 /// Why a request got no response. It is safe to log, because it contains no path, query, header or body.
-public struct OutboundFailure: Error, Sendable, Equatable, CustomStringConvertible {
-  public enum Reason: Sendable, Equatable {
+package struct OutboundFailure: Error, Sendable, Equatable, CustomStringConvertible {
+  package enum Reason: Sendable, Equatable {
     /// The host name could not be resolved.
     case resolve
     /// The egress policy blocks the host's address. `range` is the kind of address, such as "loopback".
@@ -80,12 +80,12 @@ public struct OutboundFailure: Error, Sendable, Equatable, CustomStringConvertib
     case internalTrouble
   }
 
-  public var reason: Reason
+  package var reason: Reason
   /// A readable description of the failure.
-  public var text: String
+  package var text: String
   /// Set if a connection was established, in which case the server may have received the request.
-  public var remoteAddress: String?
-  public var latency: Duration
+  package var remoteAddress: String?
+  package var latency: Duration
   /// Set if a token endpoint or the proxy failed instead of the endpoint: how long to wait before trying again.
   package var outagePause: Duration?
 
@@ -100,10 +100,10 @@ public struct OutboundFailure: Error, Sendable, Equatable, CustomStringConvertib
     self.outagePause = outagePause
   }
 
-  public var description: String { text }
+  package var description: String { text }
 
   /// Whether the endpoint caused the failure. Other failures do not count as delivery attempts.
-  public var isAboutEndpoint: Bool {
+  package var isAboutEndpoint: Bool {
     switch reason {
     case .busy, .cancelled, .stopped, .internalTrouble: false
     default: true
@@ -112,7 +112,7 @@ public struct OutboundFailure: Error, Sendable, Equatable, CustomStringConvertib
 }
 
 /// The header lines of one request, stored in the form that libcurl requires.
-public struct OutboundHeaders: Sendable {
+package struct OutboundHeaders: Sendable {
   /// The lines, each terminated by a NUL byte.
   private(set) var lines = ByteBuffer()
   private(set) var count = 0
@@ -120,10 +120,10 @@ public struct OutboundHeaders: Sendable {
   /// The initial capacity, which holds the headers of a typical delivery.
   private static let typicalBytes = 1024
 
-  public init() {}
+  package init() {}
 
   /// Adds `name: value`. CR, LF and NUL become spaces, which prevents header injection.
-  public mutating func add(_ name: String, _ value: String) {
+  package mutating func add(_ name: String, _ value: String) {
     if name.utf8.count == 12, name == "content-type" || name.lowercased() == "content-type" {
       hasContentType = true
     }
@@ -160,25 +160,25 @@ public struct OutboundHeaders: Sendable {
   }
 }
 
-public struct OutboundSettings: Sendable {
-  public var userAgent: String
-  public var policy = EgressPolicy()
+package struct OutboundSettings: Sendable {
+  package var userAgent: String
+  package var policy = EgressPolicy()
   package var proxy: OutboundProxy?
   /// The limit on concurrent requests. Further requests are queued.
-  public var requestsMax = 1024
+  package var requestsMax = 1024
   /// The limit on concurrent requests to one scheme, host and port.
-  public var requestsPerOriginMax = 128
+  package var requestsPerOriginMax = 128
   /// The limit on queued requests. Further requests fail with `.busy`.
-  public var waitingMax = 65_536
+  package var waitingMax = 65_536
   /// The time limit for DNS resolution and the TCP and TLS handshakes together.
-  public var connectTimeout = Duration.seconds(10)
-  public var answerBytesMax = 64 << 10
+  package var connectTimeout = Duration.seconds(10)
+  package var answerBytesMax = 64 << 10
   /// The PEM files of the client certificate, for servers that request one.
-  public var certificate: (chainFile: String, keyFile: String)?
+  package var certificate: (chainFile: String, keyFile: String)?
   /// A response with a longer head counts as a failure.
-  public var answerHeadBytesMax = 64 << 10
+  var answerHeadBytesMax = 64 << 10
   /// Older connections are not reused, because the host's DNS records may have changed.
-  public var connectionAgeMax = Duration.seconds(600)
+  var connectionAgeMax = Duration.seconds(600)
   /// Whether the client transfers large objects instead of webhooks. It then uses large buffers and HTTP/1.1, so that
   /// each transfer has its own connection.
   package var isForObjects = false
@@ -188,7 +188,7 @@ public struct OutboundSettings: Sendable {
   /// Fixed DNS entries for tests, in the form "host:port:address[,address…]".
   var pinnedNames: [String] = []
 
-  public init(userAgent: String) { self.userAgent = userAgent }
+  package init(userAgent: String) { self.userAgent = userAgent }
 }
 
 // MARK: - Outbound failure

@@ -3,27 +3,27 @@ import CCurl
 import Wire
 
 /// Why a URL is unusable. The message quotes at most the URL's host or scheme.
-public struct OutboundURLError: Error, Sendable, Equatable, CustomStringConvertible {
-  public var reason: String
+package struct OutboundURLError: Error, Sendable, Equatable, CustomStringConvertible {
+  package var reason: String
 
   package init(reason: String) { self.reason = reason }
-  public var description: String { reason }
+  package var description: String { reason }
 }
 
 /// An http or https URL with a host and without credentials.
-public struct OutboundTarget: Sendable, Hashable {
+package struct OutboundTarget: Sendable, Hashable {
   /// The normalized URL. IPv4 forms such as 127.1 and 0x7f000001 become dotted quads.
-  public let url: String
+  package let url: String
   /// The scheme, host and port. Requests to one origin share connections.
-  public let origin: String
+  package let origin: String
   /// The host without brackets or zone.
-  public let host: String
-  public let isTLS: Bool
+  package let host: String
+  package let isTLS: Bool
 
-  public static let bytesMax = 2048
+  package static let bytesMax = 2048
 
   /// - Throws: an error that explains why the URL is invalid.
-  public init(url text: String) throws(OutboundURLError) {
+  package init(url text: String) throws(OutboundURLError) {
     try self.init(url: text, bytesMax: Self.bytesMax)
   }
 
@@ -75,7 +75,7 @@ public struct OutboundTarget: Sendable, Hashable {
 extension EgressPolicy {
   /// Rejects a URL that can never be used: an invalid one, a blocked IP address, or a blocked localhost name. Other
   /// names are checked on each connection.
-  public func check(url: String) throws(OutboundURLError) {
+  package func check(url: String) throws(OutboundURLError) {
     let target = try OutboundTarget(url: url)
     if let address = IPAddress(target.host) {
       guard let kind = refusal(of: address) else { return }

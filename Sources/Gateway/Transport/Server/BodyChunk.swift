@@ -4,10 +4,10 @@ import NIOCore
 /// A chunk of a streamed body, encoded once and written to any number of exchanges.
 ///
 /// `chunked` includes the HTTP/1.1 chunk framing, so that a fan-out to thousands of readers shares one buffer.
-public struct BodyChunk: Sendable {
-  public let chunked: ByteBuffer
+package struct BodyChunk: Sendable {
+  package let chunked: ByteBuffer
   /// The payload without framing, as a slice of `chunked`.
-  public let bytes: ByteBuffer
+  package let bytes: ByteBuffer
 
   var isFramed: Bool { chunked.readableBytes > bytes.readableBytes }
 
@@ -15,7 +15,7 @@ public struct BodyChunk: Sendable {
   private static let headBytes = 10
 
   /// Creates a chunk from the bytes that `write` produces, which must not be empty. `bytesHint` reserves capacity.
-  public init(
+  package init(
     bytesHint: Int = 256, allocator: ByteBufferAllocator = .init(),
     _ write: (inout ByteBuffer) -> Void
   ) {
@@ -26,7 +26,7 @@ public struct BodyChunk: Sendable {
   }
 
   /// Creates a chunk from the bytes that `write` produces, or returns nil if there are none.
-  public static func unlessEmpty(
+  package static func unlessEmpty(
     bytesHint: Int = 256, allocator: ByteBufferAllocator = .init(),
     _ write: (inout ByteBuffer) -> Void
   ) -> BodyChunk? {

@@ -5,7 +5,7 @@ import StorageCore
 ///
 /// The proof holds until the connection closes, which happens soon after its key is removed. Confined to the
 /// connection's event loop.
-public final class Caller {
+package final class Caller {
   /// The latest challenge sent to the peer. It is valid for one attempt.
   package var challenge: PeerChallenge?
   /// Whether the peer has sent a wrong proof. Further proofs are then ignored.

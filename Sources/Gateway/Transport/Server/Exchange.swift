@@ -5,9 +5,9 @@
 import NIOCore
 
 /// A request's ID and the address that it came from.
-public struct RequestOrigin {
-  public var requestID: String
-  public var address: SocketAddress?
+package struct RequestOrigin {
+  package var requestID: String
+  package var address: SocketAddress?
 
   package init(_ exchange: any Exchange) {
     requestID = exchange.requestID
@@ -16,13 +16,13 @@ public struct RequestOrigin {
 }
 
 extension Exchange {
-  public var caller: Caller? { nil }
-  public var remoteAddress: SocketAddress? { nil }
-  public var refusal: TransportProblem? { nil }
-  public var openBody: OpenBody? { nil }
-  public var hasHungUp: Bool { false }
+  package var caller: Caller? { nil }
+  package var remoteAddress: SocketAddress? { nil }
+  package var refusal: TransportProblem? { nil }
+  package var openBody: OpenBody? { nil }
+  package var hasHungUp: Bool { false }
 
-  public func respond(_ status: Int, _ headers: Headers, parts: [ByteBuffer]) {
+  package func respond(_ status: Int, _ headers: Headers, parts: [ByteBuffer]) {
     var body = ByteBufferAllocator().buffer(capacity: parts.reduce(0) { $0 + $1.readableBytes })
     for part in parts { body.writeImmutableBuffer(part) }
     respond(status, headers, body)
@@ -47,7 +47,7 @@ extension Exchange {
   package var hasLongBody: Bool { hasBody(over: TransportLimits.longBodyBytes) }
 }
 
-public protocol Exchange: AnyObject {
+package protocol Exchange: AnyObject {
   var request: RequestHead { get }
   /// The complete body as received. It is still compressed if the client compressed it.
   var body: ByteBuffer { get }

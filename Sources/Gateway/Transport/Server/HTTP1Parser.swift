@@ -2,24 +2,24 @@
 import Glibc
 
 /// How the end of a request body is indicated.
-public enum HTTP1Framing: Sendable, Equatable {
+package enum HTTP1Framing: Sendable, Equatable {
   case none
   case length(Int)
   case chunked
 }
 
 /// A request head, with the framing and connection options that it specifies.
-public struct HTTP1Head: Sendable {
-  public var request: RequestHead
-  public var framing: HTTP1Framing
-  public var keepsAlive: Bool
-  public var expectsContinue: Bool
-  public var isHTTP10: Bool
+package struct HTTP1Head: Sendable {
+  package var request: RequestHead
+  package var framing: HTTP1Framing
+  package var keepsAlive: Bool
+  package var expectsContinue: Bool
+  var isHTTP10: Bool
   /// Whether the handler reads the body while it arrives. Such a body has no length limit.
-  public var hasOpenBody = false
+  var hasOpenBody = false
 }
 
-public enum HTTP1Event: Sendable {
+package enum HTTP1Event: Sendable {
   /// The parser needs more input.
   case needsMore
   case head(HTTP1Head)
@@ -37,7 +37,7 @@ public enum HTTP1Event: Sendable {
 /// The events do not depend on how the input is split. The parser buffers nothing, so the caller must pass unconsumed
 /// bytes again, followed by any new input.
 /// - SeeAlso: docs/decisions/003-http1-parser.md
-public struct HTTP1Parser: Sendable {
+package struct HTTP1Parser: Sendable {
   enum State: Sendable {
     case requestLine
     case fields
@@ -67,19 +67,19 @@ public struct HTTP1Parser: Sendable {
   var bodyBytes = 0
   var extensionBytes = 0
 
-  public init(limits: TransportLimits, isTLS: Bool) {
+  package init(limits: TransportLimits, isTLS: Bool) {
     self.limits = limits
     self.isTLS = isTLS
   }
 
   /// Whether a request has begun and is not complete.
-  public var isMidRequest: Bool {
+  package var isMidRequest: Bool {
     if case .requestLine = state { return false }
     return true
   }
 
   /// Returns the next event, and advances `position` past the bytes that were consumed.
-  public mutating func next(in bytes: UnsafeRawBufferPointer, at position: inout Int) -> HTTP1Event
+  package mutating func next(in bytes: UnsafeRawBufferPointer, at position: inout Int) -> HTTP1Event
   {
     while true {
       switch state {

@@ -5,32 +5,32 @@ import NIOCore
 import NIOPosix
 import Synchronization
 
-public final class HTTPServer: Sendable {
+package final class HTTPServer: Sendable {
   /// Creates the request handler for an event loop, and is called on that loop. The handler receives each exchange once
   /// its body is complete.
-  public typealias HandlerFactory = @Sendable (any EventLoop) -> (any Exchange) -> Void
+  package typealias HandlerFactory = @Sendable (any EventLoop) -> (any Exchange) -> Void
 
-  public struct Configuration: Sendable {
+  package struct Configuration: Sendable {
     /// An IP address or host name. An IPv6 address has no brackets.
-    public var host: String
+    package var host: String
     /// Port 0 selects any free port.
-    public var port: Int
-    public var limits = TransportLimits()
+    package var port: Int
+    package var limits = TransportLimits()
     /// Nil serves plain HTTP.
-    public var tls: TLSConfiguration?
-    public var logger: Logger
+    package var tls: TLSConfiguration?
+    package var logger: Logger
     /// Called when a head is complete. `contentLength` is nil if the length is unknown. A returned response is sent
     /// without reading the body, and without sending `100 Continue`.
-    public var admit:
+    package var admit:
       @Sendable (RequestHead, _ contentLength: Int?, _ origin: () -> RequestOrigin) ->
         BufferedResponse? = {
           _, _, _ in nil
         }
     /// Decides whether a response may be large. Such requests are rejected while unread responses use too much memory.
-    public var isBulk: @Sendable (RequestHead) -> Bool = { $0.method == "GET" }
+    package var isBulk: @Sendable (RequestHead) -> Bool = { $0.method == "GET" }
     /// Decides whether the handler gets the exchange as soon as the head is complete, and reads the body while it
     /// arrives.
-    public var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
+    package var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
     /// Called once for an admitted request whose body is incomplete after the read that brought its head. The result is
     /// retained until the body is freed.
     package var awaitsBody: @Sendable (RequestHead) -> PendingBody = { _ in PendingBody() }
@@ -39,9 +39,9 @@ public final class HTTPServer: Sendable {
       _, _, _ in
     }
     /// Builds the response for a request that the transport rejects.
-    public var render: @Sendable (TransportProblem, _ requestID: String) -> BufferedResponse
+    package var render: @Sendable (TransportProblem, _ requestID: String) -> BufferedResponse
     /// Called after each response. Nil disables the access log.
-    public var accessLog: (@Sendable (AccessRecord) -> Void)?
+    package var accessLog: (@Sendable (AccessRecord) -> Void)?
 
     package init(
       host: String, port: Int, logger: Logger,
@@ -60,7 +60,7 @@ public final class HTTPServer: Sendable {
   package let certificates: TLSCertificates?
   private let logger: Logger
   /// The bound address, with the actual port.
-  public let address: SocketAddress
+  package let address: SocketAddress
 
   private init(
     listener: any Channel, loops: [NIOLoopBound<LoopState>], totals: TransportTotals,
@@ -77,11 +77,11 @@ public final class HTTPServer: Sendable {
     self.address = address
   }
 
-  public var port: Int { address.port ?? 0 }
+  package var port: Int { address.port ?? 0 }
 
   /// Starts listening, and serves connections on every event loop of `group`.
   /// - Throws: `TLSError`, or the system's error if the host cannot be resolved or bound.
-  public static func start(
+  package static func start(
     _ configuration: Configuration, on group: any EventLoopGroup,
     handlers: @escaping HandlerFactory
   ) async throws -> HTTPServer {
@@ -190,7 +190,7 @@ public final class HTTPServer: Sendable {
 
   /// Reloads the certificate, key and CA files, for example on SIGHUP. On failure, logs the error and keeps the old
   /// ones.
-  public func reloadCertificates() { reloadCertificates(isForced: true) }
+  package func reloadCertificates() { reloadCertificates(isForced: true) }
 
   private func reloadCertificates(isForced: Bool) {
     guard let certificates else { return }
@@ -224,10 +224,10 @@ public final class HTTPServer: Sendable {
   // MARK: Counters
 
   /// The counters of all event loops, at most one tick old. Safe to read from any thread.
-  public var recentCounters: TransportCounters { totals.counters }
+  var recentCounters: TransportCounters { totals.counters }
 
   /// Returns the current counters, summed over all event loops.
-  public func counters() async throws -> TransportCounters {
+  package func counters() async throws -> TransportCounters {
     var sum = TransportCounters()
     for loop in loops { sum += try await loop.eventLoop.submit { loop.value.counters }.get() }
     return sum
@@ -251,7 +251,7 @@ public final class HTTPServer: Sendable {
   }
 
   /// Stops accepting connections, gives requests in flight until `deadline` to finish, and closes every connection.
-  public func drain(within deadline: Duration) async throws {
+  package func drain(within deadline: Duration) async throws {
     try? await listener.close()
     let waits = loops.map { loop in
       let done = loop.eventLoop.makePromise(of: Void.self)
@@ -267,7 +267,7 @@ public final class HTTPServer: Sendable {
 
   /// Raises the soft open-file limit to the hard limit, and returns the resulting limit.
   @discardableResult
-  public static func raiseOpenFilesLimit() -> Int {
+  package static func raiseOpenFilesLimit() -> Int {
     var limit = rlimit()
     guard getrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), &limit) == 0 else { return 0 }
     limit.rlim_cur = limit.rlim_max

@@ -5,16 +5,16 @@ import Synchronization
 import Wire
 
 /// One entry of the access log.
-public struct AccessRecord: Sendable {
-  public var method: String
+package struct AccessRecord: Sendable {
+  package var method: String
   /// Excludes the query, which may contain a ticket.
-  public var path: String
-  public var status: Int
+  package var path: String
+  package var status: Int
   /// The size of the response body, without framing.
-  public var bodyBytes: Int
+  package var bodyBytes: Int
   /// The time from the end of the request head to the end of the response.
-  public var duration: Duration
-  public var requestID: String
+  package var duration: Duration
+  package var requestID: String
 }
 
 /// The callbacks from `HTTPServer.Configuration`, which all event loops share.

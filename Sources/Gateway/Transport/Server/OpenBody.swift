@@ -4,8 +4,8 @@ import NIOCore
 /// A request body that the handler reads while it arrives. Unread bytes apply backpressure to the client.
 ///
 /// Confined to its connection's event loop.
-public final class OpenBody {
-  public enum End {
+package final class OpenBody {
+  package enum End {
     case whole
     /// The client disconnected or stopped sending before the end of the body.
     case cut

@@ -11,7 +11,7 @@ package enum PeerPath {
   /// Submits the caller's proof. The response is the called node's proof.
   package static let proof = "/_node/proof"
   package static let call = "/_node/call"
-  /// Submits a bundle of calls. Version 0.1 does not support it.
+  /// Submits a bundle of calls.
   package static let calls = "/_node/calls"
   /// Redeems a ticket that the called node issued.
   package static let ticket = "/_node/ticket"
@@ -22,12 +22,12 @@ package enum PeerPath {
 
 /// The keys that the nodes of a cluster share. A node authenticates with the first key and accepts all of them. This
 /// allows a rolling rotation: add the new key everywhere, then move it to the front, then remove the old one.
-public struct PeerSecret: Sendable {
+package struct PeerSecret: Sendable {
   package let keys: [HMACKey]
 
   /// - Parameter clusterKeys: the keys of the membership key file, in order. Separate keys are derived from them, so
   ///   that neither protocol reveals anything about the other's keys.
-  public init(clusterKeys: [[UInt8]]) {
+  package init(clusterKeys: [[UInt8]]) {
     precondition(!clusterKeys.isEmpty, "node authentication requires a key")
     keys = clusterKeys.map { key in
       HMACKey(

@@ -2,20 +2,20 @@
 import Synchronization
 
 /// Request or response headers in their original order, with lowercase names.
-public struct Headers: Sendable {
-  public var fields: [(name: String, value: String)]
-  public init(_ fields: [(name: String, value: String)] = []) { self.fields = fields }
+package struct Headers: Sendable {
+  package var fields: [(name: String, value: String)]
+  package init(_ fields: [(name: String, value: String)] = []) { self.fields = fields }
 
   /// The first value of `name`, which must be in lower case.
-  public subscript(name: String) -> String? {
+  package subscript(name: String) -> String? {
     // Compare the lengths first, because comparing unequal strings calls into the Swift runtime.
     let length = name.utf8.count
     return fields.first { $0.name.utf8.count == length && $0.name == name }?.value
   }
-  public func all(_ name: String) -> [String] { fields.filter { $0.name == name }.map(\.value) }
+  package func all(_ name: String) -> [String] { fields.filter { $0.name == name }.map(\.value) }
 }
 
-public struct RequestHead: Sendable {
+package struct RequestHead: Sendable {
   private struct Parts {
     var method: String
     var path: String
@@ -85,21 +85,21 @@ public struct RequestHead: Sendable {
   }
 
   /// The method exactly as the client sent it, such as "GET".
-  public var method: String {
+  package var method: String {
     get { box.parts.method }
     set { parts.method = newValue }
   }
   /// The percent-encoded path, without the query.
-  public var path: String {
+  package var path: String {
     get { box.parts.path }
     set { parts.path = newValue }
   }
   /// The percent-encoded query without the "?", or nil if there is none.
-  public var query: String? {
+  package var query: String? {
     get { box.parts.query }
     set { parts.query = newValue }
   }
-  public var headers: Headers {
+  package var headers: Headers {
     get {
       var headers = box.parts.headers
       if bodyBytes > 0,
@@ -112,25 +112,25 @@ public struct RequestHead: Sendable {
     set { parts.headers = newValue }
   }
   /// The value of `Host` or `:authority`.
-  public var authority: String {
+  package var authority: String {
     get { box.parts.authority }
     set { parts.authority = newValue }
   }
-  public var isTLS: Bool {
+  package var isTLS: Bool {
     get { box.parts.isTLS }
     set { parts.isTLS = newValue }
   }
   /// The common name in the client's TLS certificate, if one was required.
-  public var clientName: String? {
+  package var clientName: String? {
     get { box.parts.clientName }
     set { parts.clientName = newValue }
   }
-  public var isHTTP2: Bool {
+  package var isHTTP2: Bool {
     get { box.parts.isHTTP2 }
     set { parts.isHTTP2 = newValue }
   }
 
-  public init(
+  package init(
     method: String, path: String, query: String? = nil, headers: Headers = Headers(),
     authority: String = "", isTLS: Bool = false, isHTTP2: Bool = false
   ) {

@@ -1,21 +1,21 @@
 // The TLS settings and their errors.
 
 /// The paths of the PEM files. They are reloaded when they change, without a restart.
-public struct TLSConfiguration: Sendable, Equatable {
+package struct TLSConfiguration: Sendable, Equatable {
   /// The server's certificate, followed by its intermediate certificates.
-  public var certificateFile: String
-  public var keyFile: String
+  package var certificateFile: String
+  package var keyFile: String
   /// The CAs that must have signed a client's certificate. If nil, no client certificate is requested.
-  public var clientAuthorityFile: String?
+  package var clientAuthorityFile: String?
 
-  public init(certificateFile: String, keyFile: String, clientAuthorityFile: String? = nil) {
+  package init(certificateFile: String, keyFile: String, clientAuthorityFile: String? = nil) {
     self.certificateFile = certificateFile
     self.keyFile = keyFile
     self.clientAuthorityFile = clientAuthorityFile
   }
 }
 
-public enum TLSError: Error, Equatable, CustomStringConvertible {
+package enum TLSError: Error, Equatable, CustomStringConvertible {
   case certificate(file: String, reason: String)
   /// The certificate has expired or is not valid yet.
   case notInForce(file: String, reason: String)
@@ -24,7 +24,7 @@ public enum TLSError: Error, Equatable, CustomStringConvertible {
   /// The CA file for outbound connections cannot be used.
   case authority(file: String, reason: String)
 
-  public var description: String {
+  package var description: String {
     switch self {
     case .certificate(let file, let reason): "cannot use the certificate \(file): \(reason)"
     case .notInForce(let file, let reason): "the certificate \(file) \(reason)"

@@ -1,29 +1,29 @@
 // The transport's counters. Each event loop counts in plain integers, which are summed on demand.
 
-public struct TransportCounters: Sendable, Equatable {
-  public var connectionsOpen = 0
-  public var connectionsTotal = 0
+package struct TransportCounters: Sendable, Equatable {
+  package var connectionsOpen = 0
+  package var connectionsTotal = 0
   /// Connections rejected because `connectionsMax` was reached.
-  public var connectionsRefused = 0
-  public var requestsHTTP1 = 0
-  public var requestsHTTP2 = 0
-  public var bytesIn = 0
-  public var bytesOut = 0
+  package var connectionsRefused = 0
+  package var requestsHTTP1 = 0
+  package var requestsHTTP2 = 0
+  package var bytesIn = 0
+  package var bytesOut = 0
   /// Requests rejected by the transport itself.
-  public var requestsRefused = 0
+  package var requestsRefused = 0
   /// HTTP/2 streams that the peer reset.
-  public var streamsReset = 0
+  package var streamsReset = 0
   /// Connections that ended with outstanding requests, because of an error, a timeout or flooding.
-  public var connectionsBroken = 0
-  public var tlsHandshakesFailed = 0
+  package var connectionsBroken = 0
+  package var tlsHandshakesFailed = 0
   /// Bytes of request bodies that are being received or are waiting for a response.
-  public var heldBodyBytes = 0
+  package var heldBodyBytes = 0
   /// Bytes of large responses that peers have not read.
-  public var heldAnswerBytes = 0
+  package var heldAnswerBytes = 0
 
-  public init() {}
+  package init() {}
 
-  public static func += (sum: inout Self, other: Self) {
+  package static func += (sum: inout Self, other: Self) {
     sum.connectionsOpen += other.connectionsOpen
     sum.connectionsTotal += other.connectionsTotal
     sum.connectionsRefused += other.connectionsRefused

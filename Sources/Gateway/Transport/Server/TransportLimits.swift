@@ -2,45 +2,45 @@
 import NIOCore
 
 /// Times use the monotonic clock and are accurate to one `tick`.
-public struct TransportLimits: Sendable, Equatable {
+package struct TransportLimits: Sendable, Equatable {
   /// Open connections over all event loops. Further connections get a 503 and are closed.
-  public var connectionsMax = 50_000
+  package var connectionsMax = 50_000
   /// Further connections that may be open to receive that 503. The listener pauses rather than exceed it.
-  public var rejectedConnectionsMax = 1024
+  package var rejectedConnectionsMax = 1024
   /// The size of a request line (414 if exceeded). A cursor uses at most 512 bytes of it.
-  public var requestLineBytesMax = 8 << 10
+  package var requestLineBytesMax = 8 << 10
   /// The size of a request head, or of a chunked body's trailers (431 if exceeded).
-  public var headBytesMax = 32 << 10
+  package var headBytesMax = 32 << 10
   /// The number of header fields in a head (431 if exceeded).
-  public var headFieldsMax = 128
+  package var headFieldsMax = 128
   /// The size of a request body before decompression (413 if exceeded).
-  public var bodyBytesMax = 4 << 20
+  package var bodyBytesMax = 4 << 20
   /// The memory for request bodies that have no response yet, over all event loops (503 if exceeded).
-  public var heldBodyBytesMax = 512 << 20
+  package var heldBodyBytesMax = 512 << 20
   /// The memory for large unread responses, over all event loops. Above it, reads of records get a 429.
-  public var heldAnswerBytesMax = 512 << 20
+  package var heldAnswerBytesMax = 512 << 20
   /// The unsent output above which a connection is not read. `onDrain` is called below a quarter of it.
-  public var unsentBytesMax = 256 << 10
+  package var unsentBytesMax = 256 << 10
   /// The outstanding requests on one HTTP/1.1 connection.
-  public var pipelinedMax = 32
+  package var pipelinedMax = 32
   /// The concurrent streams on one HTTP/2 connection.
-  public var concurrentStreamsMax = 256
+  var concurrentStreamsMax = 256
   /// The time from the first byte of a head to its last (408 if exceeded).
-  public var headTime = Duration.seconds(10)
+  package var headTime = Duration.seconds(10)
   /// The interval at which a request body is checked against `bytesPerSecondMin`.
-  public var bodyStallTime = Duration.seconds(30)
+  package var bodyStallTime = Duration.seconds(30)
   /// The minimum rate for sending a body or reading a response, so that slow clients cannot tie up memory.
-  public var bytesPerSecondMin = 64
+  package var bytesPerSecondMin = 64
   /// How long a connection without requests stays open.
-  public var idleTime = Duration.seconds(75)
+  package var idleTime = Duration.seconds(75)
   /// How long output may wait for a peer that has not been reading; see `SendProgress`.
-  public var writeStallTime = Duration.seconds(30)
+  package var writeStallTime = Duration.seconds(30)
   /// How long a peer may keep sending after the connection's last response, so that it can still read that response.
-  public var lingerTime = Duration.seconds(5)
+  package var lingerTime = Duration.seconds(5)
   /// The resolution of the timers.
-  public var tick = Duration.milliseconds(500)
+  package var tick = Duration.milliseconds(500)
 
-  public init() {}
+  package init() {}
 
   /// The number of ticks after which `duration` has certainly passed. The first tick may come at once.
   func ticks(_ duration: Duration) -> UInt64 {

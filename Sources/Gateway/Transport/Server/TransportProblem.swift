@@ -2,12 +2,12 @@
 import NIOCore
 
 /// A complete HTTP response.
-public struct BufferedResponse: Sendable {
-  public var status: Int
-  public var headers: Headers
-  public var body: ByteBuffer?
+package struct BufferedResponse: Sendable {
+  package var status: Int
+  package var headers: Headers
+  package var body: ByteBuffer?
 
-  public init(_ status: Int, _ headers: Headers = Headers(), _ body: ByteBuffer? = nil) {
+  package init(_ status: Int, _ headers: Headers = Headers(), _ body: ByteBuffer? = nil) {
     self.status = status
     self.headers = headers
     self.body = body
@@ -15,7 +15,7 @@ public struct BufferedResponse: Sendable {
 }
 
 /// How a request violates HTTP. The raw value is a clause for the problem's detail.
-public enum Malformation: String, Error, Sendable, CaseIterable {
+package enum Malformation: String, Error, Sendable, CaseIterable {
   case bareLF = "a line ends in LF without CR"
   case emptyLines = "there are too many empty lines before the request line"
   case requestLine = "the request line is not METHOD SP TARGET SP VERSION"
@@ -44,7 +44,7 @@ public enum Malformation: String, Error, Sendable, CaseIterable {
 }
 
 /// A reason to reject a request in the transport. The rejected request has had no effect.
-public enum TransportProblem: Error, Sendable, Equatable {
+package enum TransportProblem: Error, Sendable, Equatable {
   case malformed(Malformation)
   case requestLineTooLong(bytesMax: Int)
   case headersTooLarge(bytesMax: Int)

@@ -3,14 +3,14 @@ import COpenSSL
 import Glibc
 
 /// Owns an immutable, reference-counted `X509_STORE`, which is loaded once and shared by all connections.
-public final class TrustStore: @unchecked Sendable {
+package final class TrustStore: @unchecked Sendable {
   private let store: OpaquePointer
   private let added: PEM.Certificates?
 
   /// The system's CA certificates (/etc/ssl/certs on Debian) are looked up on demand, so new ones need no restart.
   /// Those in `file` (PEM) are read now.
   /// - Throws: `TLSError.authority` if the file cannot be used.
-  public init(adding file: String? = nil) throws(TLSError) {
+  package init(adding file: String? = nil) throws(TLSError) {
     guard let store = X509_STORE_new() else { preconditionFailure("no memory for certificates") }
     self.store = store
     added = file.map { PEM.Certificates(file: $0) }

@@ -2,15 +2,15 @@
 import CPlatform
 import Glibc
 
-public struct ProcessHost: Sendable {
+package struct ProcessHost: Sendable {
   /// The parent of the runs' temporary directories.
-  public var runs: String
+  package var runs: String
   /// The guard's program and first arguments. The run's directory is appended.
-  public var guardCommand: [String]
+  package var guardCommand: [String]
   /// The server's environment. Connectors inherit only a few variables.
-  public var environment: [String: String]
+  package var environment: [String: String]
 
-  public init(
+  package init(
     runs: String, guardCommand: [String] = ["/proc/self/exe", "guard"],
     environment: [String: String]
   ) {
@@ -20,7 +20,7 @@ public struct ProcessHost: Sendable {
   }
 
   /// Returns /dev/shm if it is usable, so that secrets never reach a disk, and otherwise the data directory.
-  public static func runsFolder(data: String) -> String {
+  package static func runsFolder(data: String) -> String {
     let memory = "/dev/shm"
     var status = statfs()
     let isInMemory = statfs(memory, &status) == 0 && status.f_type == 0x0102_1994  // TMPFS_MAGIC
@@ -29,7 +29,7 @@ public struct ProcessHost: Sendable {
 
   /// Cleans up after runs whose server and guard were both killed. Call this at startup. Active runs of other servers
   /// are not affected.
-  public func removeLeftovers() { RunFolder.removeLeftovers(in: runs) }
+  package func removeLeftovers() { RunFolder.removeLeftovers(in: runs) }
 
   // MARK: - Command lines
 

@@ -2,7 +2,7 @@
 import NIOCore
 
 /// A connector's program, which is a local command or a container image.
-public enum ConnectorProgram: Sendable, Equatable {
+package enum ConnectorProgram: Sendable, Equatable {
   /// The program and its first arguments. The protocol's arguments are appended.
   case command([String])
   /// Started as `runtime run -i --rm … image`, where `runtime` is docker or podman.
@@ -10,15 +10,15 @@ public enum ConnectorProgram: Sendable, Equatable {
 }
 
 /// Limits on all processes of a connector together. Nil means no limit.
-public struct ProcessLimits: Sendable, Equatable {
+package struct ProcessLimits: Sendable, Equatable {
   /// The limit on resident memory.
-  public var memoryBytes: Int?
-  public var processes: Int?
+  package var memoryBytes: Int?
+  package var processes: Int?
   /// Applies to each process separately.
-  public var openFiles: Int?
+  package var openFiles: Int?
   /// CPU time in cores. For example, 0.5 is half of one core.
-  public var processors: Double?
-  public init() {}
+  package var processors: Double?
+  package init() {}
 }
 
 /// Describes one invocation of a connector's program.

@@ -1,7 +1,7 @@
 // Represents the log levels and errors that connectors report.
 import Wire
 
-public enum LogLevel: String, Sendable, CaseIterable {
+package enum LogLevel: String, Sendable, CaseIterable {
   case debug, info, warn, error, fatal
 
   /// Converts an Airbyte log level. TRACE becomes `debug`, and unknown levels become `info`.
@@ -21,8 +21,8 @@ extension String {
 }
 
 /// The reason why a run failed. The message must be redacted before it is shown.
-public struct ConnectorFailure: Error, Sendable, Equatable {
-  public enum Kind: String, Sendable {
+package struct ConnectorFailure: Error, Sendable, Equatable {
+  package enum Kind: String, Sendable {
     /// The configuration is invalid, so a retry cannot succeed.
     case configuration = "config_error"
     /// A retry can succeed.
@@ -38,10 +38,10 @@ public struct ConnectorFailure: Error, Sendable, Equatable {
 
     package init?(in report: JSONValue?) { self.init(rawValue: report?["remedy"]?.asString ?? "") }
   }
-  public var kind: Kind
-  public var message: String
+  package var kind: Kind
+  package var message: String
   package var remedy: Remedy?
-  public init(_ kind: Kind, _ message: String) {
+  package init(_ kind: Kind, _ message: String) {
     self.kind = kind
     self.message = message
   }

@@ -2,7 +2,7 @@
 import EngineCore
 import Wire
 
-/// Stored as the state of a stream that no source has, so that earlier versions can read the position.
+/// Stored as the state of a stream that no source has.
 package struct SourceNotes: Equatable, Sendable {
   package struct Mirror: Equatable, Sendable {
     /// Every existing key has a record at or after these offsets.
@@ -32,7 +32,6 @@ package struct SourceNotes: Equatable, Sendable {
         "start": encode(mirror.start), "refresh": mirror.refresh.map(encode) ?? .null,
       ]
       if mirror.isMarked {
-        // An earlier version would end the refresh with its next run, which may not have sent all rows.
         (members["marked_refresh"], members["refresh"]) = (members["refresh"], .some(.null))
       }
       if mirror.isEnding { members["ending"] = true }

@@ -103,12 +103,9 @@ extension CheckpointFailure {
         ConnectorFailure(
           .configuration,
           "A record or state needs \(bytes) bytes, which exceeds the limit of \(bytesMax) bytes."))
+    case .append(.closed): .failed(.closedStream)
     case .append(let error):
-      if case .closed = error.rejection {
-        .failed(.closedStream)
-      } else {
-        .failed(ConnectorFailure(.transient, "Records could not be appended: \(error)."))
-      }
+      .failed(ConnectorFailure(.transient, "Records could not be appended: \(error)."))
     case .read(let error):
       .failed(ConnectorFailure(.transient, "The checkpoint could not be read: \(error)."))
     case .shortened(let shard, let tail, let position):

@@ -28,7 +28,7 @@ package struct SinkPosition: Equatable {
   package var snapshotAt: Timestamp?
   /// Whether this generation replaces the table's rows once it has caught up.
   package var isReplacing = false
-  /// False for a position that version 0.2 started, in which unmatched events did not remove rows.
+  /// Whether events that do not match the filter remove their rows. It is fixed for the life of a position.
   package var removesUnmatched = false
   /// Whether the stream is known to hold the changes of a table, so that each record key identifies a row.
   package var isChangeStream = false

@@ -3,73 +3,73 @@ import EngineCore
 import Wire
 
 /// One of a source's streams and the Millrace stream that receives its records.
-public struct SourceStream: Sendable, Equatable {
-  public enum SyncMode: String, Sendable, CaseIterable {
+package struct SourceStream: Sendable, Equatable {
+  package enum SyncMode: String, Sendable, CaseIterable {
     case incremental
     case fullRefresh = "full_refresh"
   }
   /// The source's name for the stream.
-  public var name: String
-  public var namespace: String?
+  package var name: String
+  package var namespace: String?
   /// The name of the Millrace stream.
-  public var stream: String
+  package var stream: String
   /// Nil selects incremental sync if the source supports it.
-  public var syncMode: SyncMode?
+  package var syncMode: SyncMode?
   /// If empty, the source's default is used.
-  public var cursorField: [String] = []
+  package var cursorField: [String] = []
   /// The paths of the fields that form a record's key. If nil, the source's default is used.
-  public var primaryKey: [[String]]?
+  package var primaryKey: [[String]]?
   /// Whether to delete the keys that a complete read of the source did not include.
   package var isMirrored = false
-  public init(name: String, stream: String) {
+  package init(name: String, stream: String) {
     self.name = name
     self.stream = stream
   }
 }
 
 /// Describes what a destination receives.
-public struct SinkPlan: Sendable, Equatable {
-  public enum Mode: String, Sendable, CaseIterable {
+package struct SinkPlan: Sendable, Equatable {
+  package enum Mode: String, Sendable, CaseIterable {
     case append
     /// Keeps the last record for each primary key.
     case appendDedup = "append_dedup"
     /// Replaces the table with the stream's contents on every run.
     case overwrite
   }
-  public var stream: String
+  package var stream: String
   /// The destination's name for the stream, usually a table name.
-  public var name: String
-  public var namespace: String?
-  public var mode = Mode.append
-  public var primaryKey: [[String]] = []
+  package var name: String
+  package var namespace: String?
+  package var mode = Mode.append
+  package var primaryKey: [[String]] = []
   /// A JSON Schema of the records, for destinations that need one.
-  public var schema: JSONValue = ["type": "object"]
+  package var schema: JSONValue = ["type": "object"]
   /// Selects and reshapes the records that the destination receives.
   package var filter: FilterSpec?
   /// Whether a row stays when a later record with its primary key does not match the filter.
   package var keepsUnmatched = false
   package var deadLetter: String?
-  public init(stream: String) {
+  package init(stream: String) {
     self.stream = stream
     name = stream
   }
 }
 
-public struct ConnectorSettings: Sendable, Equatable {
-  public enum Work: Sendable, Equatable {
+package struct ConnectorSettings: Sendable, Equatable {
+  package enum Work: Sendable, Equatable {
     case source([SourceStream])
     case sink(SinkPlan)
   }
-  public var type: String
+  package var type: String
   /// The configuration, encrypted by the vault because it contains secrets.
-  public var sealedConfig: String
-  public var work: Work
-  public var schedule: Schedule
-  public var isPaused = false
+  package var sealedConfig: String
+  package var work: Work
+  package var schedule: Schedule
+  package var isPaused = false
   /// Incremented by every change that must start a new run, such as `:restart` or a new configuration.
-  public var restarts: Int64 = 0
+  package var restarts: Int64 = 0
   /// Incremented by `:reset`. Checkpoints of earlier generations are ignored.
-  public var generation: UInt64 = 0
+  package var generation: UInt64 = 0
   /// Whether the last reset asked to replace the rows of the destination.
   package var replacesRows = false
   /// The generation whose checkpoints a restore has lost. The connector stays paused until it is reset.
@@ -102,7 +102,7 @@ public struct ConnectorSettings: Sendable, Equatable {
 
 extension Connector {
   /// Whether the connector appends to its streams instead of reading from them.
-  public var isSource: Bool { spec.settings["sink"] == nil }
+  package var isSource: Bool { spec.settings["sink"] == nil }
 }
 
 // MARK: JSON encoding
@@ -153,7 +153,7 @@ extension ConnectorSettings {
 
 extension SourceStream {
   /// The form that is used both in API responses and in the catalog.
-  public var document: JSONValue {
+  package var document: JSONValue {
     var document: JSONObject = [
       "name": .string(name), "namespace": namespace.map { .string($0) } ?? .null,
       "stream": .string(stream), "sync_mode": syncMode.map { .string($0.rawValue) } ?? .null,
@@ -178,7 +178,7 @@ extension SourceStream {
 
 extension SinkPlan {
   /// The form that is used both in API responses and in the catalog.
-  public var document: JSONValue {
+  package var document: JSONValue {
     var document: JSONObject = [
       "stream": .string(stream), "target": .string(name),
       "namespace": namespace.map { .string($0) } ?? .null, "mode": .string(mode.rawValue),
@@ -209,10 +209,10 @@ extension SinkPlan {
 
 extension JSONValue {
   /// Encodes field paths like an Airbyte primary key: `[["user","id"]]`.
-  public static func paths(_ paths: [[String]]) -> JSONValue { .array(paths.map(texts)) }
+  package static func paths(_ paths: [[String]]) -> JSONValue { .array(paths.map(texts)) }
 
   /// The inverse of `paths`, or nil if the value has another form.
-  public var asPaths: [[String]]? {
+  package var asPaths: [[String]]? {
     guard let elements = asArray else { return nil }
     let paths = elements.compactMap(\.asTexts)
     return paths.count == elements.count ? paths : nil

@@ -1,21 +1,21 @@
 // Describes a program that the operator allows to run as a connector, under the name that clients use.
 import Wire
 
-public struct ConnectorType: Sendable {
-  public enum Kind: String, Sendable, CaseIterable { case source, destination }
+package struct ConnectorType: Sendable {
+  package enum Kind: String, Sendable, CaseIterable { case source, destination }
 
-  public let name: String
-  public let kind: Kind
+  package let name: String
+  package let kind: Kind
   /// The path of the command or container runtime is absolute.
-  public let program: ConnectorProgram
+  package let program: ConnectorProgram
   /// The environment of the type's processes, in file order.
-  public let environment: [(name: String, value: String)]
-  public let limits: ProcessLimits
+  package let environment: [(name: String, value: String)]
+  package let limits: ProcessLimits
   /// The locations of secrets that the connector's specification does not mark. A `*` matches every field or array
   /// element, as in `/accounts/*/token`.
-  public let secretPaths: [JSONPointer]
+  package let secretPaths: [JSONPointer]
 
-  public init(
+  package init(
     name: String, kind: Kind, program: ConnectorProgram,
     environment: [(name: String, value: String)] = [], limits: ProcessLimits = ProcessLimits(),
     secretPaths: [JSONPointer] = []
@@ -30,7 +30,7 @@ public struct ConnectorType: Sendable {
 }
 
 extension ConnectorType: Equatable {
-  public static func == (left: ConnectorType, right: ConnectorType) -> Bool {
+  package static func == (left: ConnectorType, right: ConnectorType) -> Bool {
     left.name == right.name && left.kind == right.kind && left.program == right.program
       && left.environment.elementsEqual(right.environment, by: ==) && left.limits == right.limits
       && left.secretPaths == right.secretPaths

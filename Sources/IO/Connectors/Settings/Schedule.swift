@@ -2,7 +2,7 @@
 import Wire
 
 /// One of `continuous`, `once`, `every 1h`, or a five-field cron expression in UTC.
-public struct Schedule: Sendable, Equatable, CustomStringConvertible {
+package struct Schedule: Sendable, Equatable, CustomStringConvertible {
   private enum Rule: Sendable, Equatable {
     case continuous
     case once
@@ -12,15 +12,15 @@ public struct Schedule: Sendable, Equatable, CustomStringConvertible {
 
   private let rule: Rule
   /// The original text.
-  public let description: String
+  package let description: String
 
   /// The delay between the runs of a continuous source, which exits immediately if it has nothing new.
-  public static let continuousPause = Duration.seconds(10)
+  package static let continuousPause = Duration.seconds(10)
   /// The delay for a continuous source that emits all of its records on every run.
-  public static let repeatingPause = Duration.seconds(3600)
-  public static let interval = Duration.seconds(1)...Duration.seconds(366 * 86_400)
+  package static let repeatingPause = Duration.seconds(3600)
+  package static let interval = Duration.seconds(1)...Duration.seconds(366 * 86_400)
 
-  public static let continuous = Schedule(rule: .continuous, description: "continuous")
+  package static let continuous = Schedule(rule: .continuous, description: "continuous")
 
   private init(rule: Rule, description: String) {
     self.rule = rule
@@ -28,7 +28,7 @@ public struct Schedule: Sendable, Equatable, CustomStringConvertible {
   }
 
   /// Returns nil for invalid text, and for a date that never occurs, such as 30 February.
-  public init?(_ text: String) {
+  package init?(_ text: String) {
     let every = "every "
     if text == "continuous" {
       rule = .continuous
@@ -47,7 +47,7 @@ public struct Schedule: Sendable, Equatable, CustomStringConvertible {
   }
 
   /// Returns the time of the first run of a connector that is created at `now`. Only a cron schedule delays it.
-  public func first(now: Timestamp) -> Timestamp {
+  package func first(now: Timestamp) -> Timestamp {
     guard case .cron(let expression) = rule else { return now }
     return expression.next(from: now) ?? now
   }
@@ -56,7 +56,7 @@ public struct Schedule: Sendable, Equatable, CustomStringConvertible {
   ///
   /// Intervals are measured from the start of the run. Scheduled times that passed during the run are skipped.
   /// - Parameter isRepeating: Whether the next run will emit all records of some stream again.
-  public func next(
+  package func next(
     began: Timestamp, ended: Timestamp, isRepeating: Bool = false
   ) -> Timestamp? {
     // The clock may have been set back during the run.

@@ -3,13 +3,13 @@ import Glibc
 import Wire
 
 /// The reason why a configuration cannot be decrypted.
-public enum VaultError: Error, Equatable, Sendable, CustomStringConvertible {
+package enum VaultError: Error, Equatable, Sendable, CustomStringConvertible {
   /// The configuration was encrypted with a different key. Both values are key IDs.
   case otherKey(sealed: String, here: String)
   /// The ciphertext was modified or belongs to another connector.
   case damaged
 
-  public var description: String {
+  package var description: String {
     switch self {
     case .otherKey(let sealed, let here):
       "it was encrypted with key \(sealed), but this server has key \(here); restore the original "
@@ -24,7 +24,7 @@ public enum VaultError: Error, Equatable, Sendable, CustomStringConvertible {
 /// The encrypted form is the base64 of: the version (1), a 4-byte key ID, a 16-byte salt, the encrypted JSON, and a
 /// 16-byte tag.
 /// - SeeAlso: docs/dev/formats.md
-public struct ConfigurationVault: Sendable {
+package struct ConfigurationVault: Sendable {
   private let key: [UInt8]
   private let id: [UInt8]
 
@@ -34,7 +34,7 @@ public struct ConfigurationVault: Sendable {
   private static let headBytes = 1 + idBytes + saltBytes
 
   /// - Parameter key: 32 random bytes.
-  public init(key: [UInt8]) {
+  package init(key: [UInt8]) {
     precondition(key.count == AES256GCM.keyBytes, "a key of \(key.count) bytes")
     self.key = key
     id = KeyDerivation.hkdfSHA256(
@@ -42,10 +42,10 @@ public struct ConfigurationVault: Sendable {
   }
 
   /// Identifies the key without revealing it.
-  public var keyID: String { Self.text(id: id) }
+  package var keyID: String { Self.text(id: id) }
 
   /// - Parameter owner: The connector's name. Decryption fails for any other owner.
-  public func seal(_ config: JSONValue, for owner: String) -> String {
+  package func seal(_ config: JSONValue, for owner: String) -> String {
     let salt = SecretBytes.generate(count: Self.saltBytes)
     return seal(config, for: owner, salt: salt)
   }
@@ -69,7 +69,7 @@ public struct ConfigurationVault: Sendable {
     return (head + text + tag).withUnsafeBytes { Base64.encode($0) }
   }
 
-  public func open(_ sealed: String, for owner: String) throws(VaultError) -> JSONValue {
+  package func open(_ sealed: String, for owner: String) throws(VaultError) -> JSONValue {
     guard let bytes = Base64.decode(sealed), bytes.first == Self.version,
       bytes.count >= Self.headBytes + AES256GCM.tagBytes
     else { throw .damaged }
@@ -114,10 +114,10 @@ public struct ConfigurationVault: Sendable {
 // Loads or creates the vault's key file, which holds one line of base64 and is readable only by its owner.
 
 /// The reason why the key cannot be loaded, and a suggested fix.
-public struct VaultKeyError: Error, Equatable, Sendable, CustomStringConvertible {
-  public var reason: String
-  public var hint: String
-  public var description: String { "\(reason). \(hint)" }
+package struct VaultKeyError: Error, Equatable, Sendable, CustomStringConvertible {
+  package var reason: String
+  package var hint: String
+  package var description: String { "\(reason). \(hint)" }
 }
 
 extension ConfigurationVault {
@@ -126,7 +126,7 @@ extension ConfigurationVault {
     "# This key encrypts connector configurations. Back it up: they cannot be read without it.\n"
 
   /// Loads the key from `path`, and creates the file if it does not exist.
-  public init(keyFile path: String) throws(VaultKeyError) {
+  package init(keyFile path: String) throws(VaultKeyError) {
     let bytes: [UInt8]
     do throws(PrivateFileFault) {
       if let found = try Self.read(path) { bytes = found } else { bytes = try Self.make(path) }

@@ -2,7 +2,7 @@
 import Wire
 
 /// Recognizes each secret in plain text and in its JSON, URL and base64 encodings.
-public struct SecretRedactor: Sendable {
+package struct SecretRedactor: Sendable {
   private struct Pattern: Hashable {
     let bytes: [UInt8]
     /// Whether the pattern matches only whole words, because it is short enough to occur in unrelated text.
@@ -20,9 +20,9 @@ public struct SecretRedactor: Sendable {
   static let anywhereBytesMin = 4
 
   /// A redactor that changes nothing.
-  public static let none = SecretRedactor(secrets: [])
+  package static let none = SecretRedactor(secrets: [])
 
-  public init(secrets: [String]) {
+  package init(secrets: [String]) {
     var found: Set<Pattern> = []
     for secret in secrets where !secret.isEmpty {
       for form in SecretEncodings.all(of: secret) {
@@ -49,7 +49,7 @@ public struct SecretRedactor: Sendable {
   }
 
   /// Returns `text` with each secret replaced by `****`.
-  public func redact(_ text: String) -> String {
+  package func redact(_ text: String) -> String {
     guard !patterns.isEmpty else { return text }
     var text = text
     let result = text.withUTF8 { redacted($0) }

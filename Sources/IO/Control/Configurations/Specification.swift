@@ -1,26 +1,26 @@
 // Uses a connector's specification to find, mask and restore the secrets in its configuration.
 import Wire
 
-public struct Specification: Sendable {
+package struct Specification: Sendable {
   /// The `spec` field of the connector's SPEC message.
-  public let document: JSONValue
+  package let document: JSONValue
   private let secretPaths: [JSONPointer]
 
   /// Inside a secret that is a JSON document, shorter values are ignored because they would match ordinary log text.
   private static let innerBytesMin = 8
 
   /// The text that is shown instead of a secret. In a request, it means "keep the existing secret".
-  public static let mask = "****"
+  package static let mask = "****"
 
-  public init(type: ConnectorType, spec: JSONValue) {
+  package init(type: ConnectorType, spec: JSONValue) {
     document = spec
     secretPaths = type.secretPaths
   }
 
   /// A masked secret has no existing value to keep.
-  public struct MissingSecret: Error, Equatable, Sendable {
+  package struct MissingSecret: Error, Equatable, Sendable {
     /// The location of the secret in the configuration.
-    public var pointer: JSONPointer
+    package var pointer: JSONPointer
   }
 
   /// Whether the destination creates columns for fields that the schema does not list.
@@ -33,13 +33,13 @@ public struct Specification: Sendable {
   var resendsRows: Bool { document["resends_rows"]?.asBool == true }
 
   /// Returns the configuration with every secret replaced by `"****"`.
-  public func masked(_ config: JSONValue) -> JSONValue { masked(config, map(of: config)) }
+  package func masked(_ config: JSONValue) -> JSONValue { masked(config, map(of: config)) }
 
   /// Returns `config` with each masked secret replaced by its value in `old`.
   ///
   /// Array elements that were reordered but are otherwise unchanged keep their secrets.
   /// - Throws: `MissingSecret` if `old` has no such secret, or if changes to an array make the match ambiguous.
-  public func unmasked(
+  package func unmasked(
     _ config: JSONValue, keeping old: JSONValue?
   ) throws(MissingSecret) -> JSONValue {
     let old = old.map { Kept(value: $0, masked: masked($0, map(of: config))) }
@@ -48,7 +48,7 @@ public struct Specification: Sendable {
 
   /// Returns every string and number in the configuration's secrets, in no particular order. If a secret is itself a
   /// JSON document, such as a service account key, the values inside it are included.
-  public func secrets(in config: JSONValue) -> [String] {
+  package func secrets(in config: JSONValue) -> [String] {
     var found: Set<String> = []
     collect(config, map(of: config), into: &found)
     return Array(found)

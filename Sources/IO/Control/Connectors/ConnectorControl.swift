@@ -4,7 +4,7 @@ import NIOCore
 import Wire
 
 /// The reason why an operation on a connector failed.
-public enum ConnectorError: Error, Sendable, Equatable {
+package enum ConnectorError: Error, Sendable, Equatable {
   case catalog(CatalogError)
   /// The operator has not registered this type.
   case unknownType(String)
@@ -17,20 +17,20 @@ public enum ConnectorError: Error, Sendable, Equatable {
 }
 
 extension Connectors {
-  public typealias Reply<Value> = @Sendable (Result<Value, ConnectorError>) -> Void
+  package typealias Reply<Value> = @Sendable (Result<Value, ConnectorError>) -> Void
 
   /// A connector as it is shown to clients.
-  public struct Shown: Sendable {
-    public var connector: Connector
-    public var settings: ConnectorSettings
+  package struct Shown: Sendable {
+    package var connector: Connector
+    package var settings: ConnectorSettings
     /// The configuration with masked secrets, or null if the type's specification is unavailable.
-    public var config: JSONValue
-    public var isNew = false
+    package var config: JSONValue
+    package var isNew = false
   }
 
   // MARK: Types
 
-  public func specification(
+  package func specification(
     ofType name: String, at runExecutor: RunExecutor, reply: @escaping Reply<Specification>
   ) {
     guard let type = types[name] else { return reply(.failure(.unknownType(name))) }
@@ -40,7 +40,7 @@ extension Connectors {
   }
 
   /// Runs the program's `check` command. Replies with nil if `config` works, and otherwise with the error.
-  public func check(
+  package func check(
     type name: String, _ config: JSONValue, at runExecutor: RunExecutor,
     reply: @escaping Reply<ConnectorFailure?>
   ) {
@@ -56,7 +56,7 @@ extension Connectors {
   }
 
   /// Runs the source's `discover` command and replies with its catalog.
-  public func discover(
+  package func discover(
     type name: String, _ config: JSONValue, at runExecutor: RunExecutor,
     reply: @escaping Reply<JSONValue>
   ) {
@@ -138,7 +138,7 @@ extension Connectors {
   // MARK: Connectors
 
   /// Creates the connector, or verifies that the existing one matches the fields that are present.
-  public func ensure(
+  package func ensure(
     _ name: String, _ fields: ConnectorFields, createOnly: Bool, at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>
   ) {
@@ -208,7 +208,7 @@ extension Connectors {
   }
 
   /// Applies a merge patch. The connector restarts if the change affects its run.
-  public func change(
+  package func change(
     _ connector: Connector, _ fields: ConnectorFields, ifRevision: Revision?,
     at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>
@@ -254,7 +254,7 @@ extension Connectors {
     }
   }
 
-  public enum Command: Sendable {
+  package enum Command: Sendable {
     case pause, resume
     /// Starts a new run now, regardless of the schedule or the last failure.
     case restart
@@ -262,7 +262,7 @@ extension Connectors {
     case reset
   }
 
-  public func command(
+  package func command(
     _ command: Command, _ connector: Connector, at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>
   ) {
@@ -319,7 +319,7 @@ extension Connectors {
   }
 
   /// Replies with a source's states or a sink's offsets as JSON, or with nil if there is no checkpoint yet.
-  public func checkpoint(
+  package func checkpoint(
     of connector: Connector, on executor: any Executor, reply: @escaping Reply<ByteBuffer?>
   ) {
     withRunner(of: connector) { runner in
@@ -336,7 +336,7 @@ extension Connectors {
   }
 
   /// Replies with the connector and its masked configuration.
-  public func show(
+  package func show(
     _ connector: Connector, at runExecutor: RunExecutor, reply: @escaping Reply<Shown>
   ) {
     guard let settings = ConnectorSettings(connector.spec.settings) else {

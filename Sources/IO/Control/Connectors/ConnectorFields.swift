@@ -2,26 +2,26 @@
 import Engine
 import Wire
 
-public struct ConnectorFields: Sendable {
-  public var type: Field<String> = .absent
+package struct ConnectorFields: Sendable {
+  package var type: Field<String> = .absent
   /// The configuration for PUT, or a merge patch for PATCH. A secret that is "****" keeps its value.
-  public var config: Field<JSONValue> = .absent
-  public var schedule: Field<Schedule> = .absent
+  package var config: Field<JSONValue> = .absent
+  package var schedule: Field<Schedule> = .absent
   /// Applies only to sources.
-  public var streams: Field<[SourceStream]> = .absent
+  package var streams: Field<[SourceStream]> = .absent
   /// This field and the following ones apply only to sinks.
-  public var stream: Field<String> = .absent
-  public var mode: Field<SinkPlan.Mode> = .absent
-  public var target: Field<String> = .absent
-  public var namespace: Field<String?> = .absent
-  public var primaryKey: Field<[[String]]> = .absent
-  public var schema: Field<JSONValue> = .absent
+  package var stream: Field<String> = .absent
+  package var mode: Field<SinkPlan.Mode> = .absent
+  package var target: Field<String> = .absent
+  package var namespace: Field<String?> = .absent
+  package var primaryKey: Field<[[String]]> = .absent
+  package var schema: Field<JSONValue> = .absent
   package var filter = FilterFields()
   package var keepsUnmatched: Field<Bool> = .absent
   package var deadLetter: Field<String?> = .absent
   /// Applies only to a new connector.
   package var createdBy: String?
-  public init() {}
+  package init() {}
 }
 
 extension Field {

@@ -4,38 +4,38 @@ import Synchronization
 import Wire
 
 /// The counters of one connector since the server started.
-public struct ConnectorCounters: Sendable, Equatable {
-  public var records = 0
-  public var bytes = 0
+package struct ConnectorCounters: Sendable, Equatable {
+  package var records = 0
+  package var bytes = 0
   /// Lines that were not protocol messages.
-  public var badLines = 0
+  package var badLines = 0
   /// Records from a source that were malformed or belonged to a stream that was not requested, and records for
   /// which a sink's filter raised an error.
-  public var ignoredRecords = 0
+  package var ignoredRecords = 0
   /// Records that did not match a sink's filter.
   package var filteredRecords = 0
   /// Records from a source that were invalid JSON and were repaired.
-  public var repairedRecords = 0
+  package var repairedRecords = 0
   /// When the connector's position last became durable.
-  public var checkpointAt: Timestamp?
-  public init() {}
+  package var checkpointAt: Timestamp?
+  package init() {}
 }
 
 /// The current status of a connector.
-public struct ConnectorView: Sendable {
+package struct ConnectorView: Sendable {
   /// One of created, checking, running, backoff, paused, completed or failed.
-  public var state: String
-  public var nextRunAt: Timestamp?
+  package var state: String
+  package var nextRunAt: Timestamp?
   /// The number of runs that were started after a failure.
-  public var restarts: Int
-  public var lastFailure: (failure: ConnectorFailure, at: Timestamp)?
-  public var counters: ConnectorCounters
+  package var restarts: Int
+  package var lastFailure: (failure: ConnectorFailure, at: Timestamp)?
+  package var counters: ConnectorCounters
   /// The number of records that a sink's destination has not confirmed yet.
-  public var lag: Int?
+  package var lag: Int?
   /// Whether a crash can duplicate records.
-  public var isAtLeastOnce: Bool
+  package var isAtLeastOnce: Bool
   /// The delay between the runs of a continuous source, once its sync modes are known.
-  public var pause: Duration?
+  package var pause: Duration?
   /// Whether a sink's stream is closed and the destination has confirmed all of its records.
   package var isAtClosedEnd = false
   /// The last checkpoint of a sink.

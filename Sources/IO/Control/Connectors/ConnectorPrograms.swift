@@ -5,10 +5,10 @@ import Synchronization
 import Wire
 
 /// An executor together with its underlying event loop, which pipes need.
-public struct RunExecutor: Sendable {
-  public var executor: any Executor
-  public var eventLoop: any EventLoop
-  public init(_ executor: any Executor, _ eventLoop: any EventLoop) {
+package struct RunExecutor: Sendable {
+  package var executor: any Executor
+  package var eventLoop: any EventLoop
+  package init(_ executor: any Executor, _ eventLoop: any EventLoop) {
     self.executor = executor
     self.eventLoop = eventLoop
   }

@@ -2,42 +2,42 @@
 import Glibc
 
 /// An error in the connector types directory, as reported to the operator.
-public struct ConnectorTypeError: Error, Equatable, Sendable, CustomStringConvertible {
+package struct ConnectorTypeError: Error, Equatable, Sendable, CustomStringConvertible {
   /// The path of the file.
-  public var file: String
+  package var file: String
   /// The JSON pointer of the invalid field, or nil if the error concerns the entire file.
-  public var field: String?
-  public var reason: String
-  public var hint: String
+  package var field: String?
+  package var reason: String
+  package var hint: String
 
-  public var description: String {
+  package var description: String {
     "\(file)\(field.map { ", \($0)" } ?? ""): \(reason). \(hint)"
   }
 }
 
 /// All errors in the directory.
-public struct ConnectorTypeErrors: Error, Equatable, Sendable, CustomStringConvertible {
-  public var errors: [ConnectorTypeError]
-  public var description: String { errors.map(\.description).joined(separator: "\n") }
+package struct ConnectorTypeErrors: Error, Equatable, Sendable, CustomStringConvertible {
+  package var errors: [ConnectorTypeError]
+  package var description: String { errors.map(\.description).joined(separator: "\n") }
 }
 
-public struct ConnectorTypes: Sendable {
+package struct ConnectorTypes: Sendable {
   /// Sorted by name.
-  public let all: [ConnectorType]
+  package let all: [ConnectorType]
   /// The paths of ignored files that look like misnamed type definitions, such as `source-a.json.txt`.
-  public let unread: [String]
+  package let unread: [String]
   private(set) var origin: (directory: String, searchPath: String)?
 
-  public static let none = ConnectorTypes([])
+  package static let none = ConnectorTypes([])
 
-  public init(_ types: [ConnectorType], unread: [String] = []) {
+  package init(_ types: [ConnectorType], unread: [String] = []) {
     all = types.sorted { $0.name < $1.name }
     self.unread = unread
   }
 
   /// Reads every `NAME.json` in `directory`. Program names without a slash are looked up in this process's PATH.
   /// - Throws: All errors, so that an unusable type is found at startup.
-  public init(directory: String) throws(ConnectorTypeErrors) {
+  package init(directory: String) throws(ConnectorTypeErrors) {
     try self.init(
       directory: directory, searchPath: getenv("PATH").map { String(cString: $0) } ?? "")
   }
@@ -81,7 +81,7 @@ public struct ConnectorTypes: Sendable {
     return errors
   }
 
-  public subscript(name: String) -> ConnectorType? { all.first { $0.name == name } }
+  package subscript(name: String) -> ConnectorType? { all.first { $0.name == name } }
 
   private static let ending = ".json"
 

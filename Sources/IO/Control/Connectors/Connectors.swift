@@ -6,12 +6,12 @@ import Synchronization
 import Wire
 
 /// The operator's configuration for running connectors.
-public struct ConnectorSetup: Sendable {
-  public var types: ConnectorTypes
-  public var vault: ConfigurationVault
-  public var processes: ProcessHost
-  public var specifications: SpecificationCache
-  public init(
+package struct ConnectorSetup: Sendable {
+  package var types: ConnectorTypes
+  package var vault: ConfigurationVault
+  package var processes: ProcessHost
+  package var specifications: SpecificationCache
+  package init(
     types: ConnectorTypes, vault: ConfigurationVault, processes: ProcessHost,
     specifications: SpecificationCache
   ) {
@@ -22,7 +22,7 @@ public struct ConnectorSetup: Sendable {
   }
 }
 
-public final class Connectors: Sendable {
+package final class Connectors: Sendable {
   /// Holds a connector's runner while the connector runs on this node.
   private final class Slot: Sendable {
     final class Holder {
@@ -39,12 +39,12 @@ public final class Connectors: Sendable {
   /// The number of check and discover commands that are running for clients.
   let commandsRunning = Atomic<Int>(0)
 
-  public var types: ConnectorTypes { services.programs.types }
+  package var types: ConnectorTypes { services.programs.types }
 
   /// - Parameters:
   ///   - eventLoop: Returns the event loop of one of the Engine's executors.
   ///   - seed: Seeds the backoff jitter, and should differ between processes.
-  public init(
+  package init(
     _ setup: ConnectorSetup, engine: Engine, clock: any TimeSource, logger: Logger, seed: UInt64,
     eventLoop: @escaping @Sendable (any Executor) -> any EventLoop
   ) {
@@ -68,7 +68,7 @@ public final class Connectors: Sendable {
   }
 
   /// Starts all existing connectors and watches for changes.
-  public func start() {
+  package func start() {
     for file in types.unread {
       services.logger.warning(
         "ignoring a file in the connector types directory because it is not named NAME.json",
@@ -135,7 +135,7 @@ public final class Connectors: Sendable {
   }
 
   /// Replies on any executor with the connector's status, or with nil if it was just deleted.
-  public func view(
+  package func view(
     of connector: Connector, reply: @escaping @Sendable (ConnectorView?) -> Void
   ) {
     withRunner(of: connector) { runner in
@@ -159,12 +159,12 @@ public final class Connectors: Sendable {
     slot.holder.executor.run { body(slot.holder.value.runner) }
   }
 
-  public var metrics: [MetricSample] {
+  package var metrics: [MetricSample] {
     services.totals.samples(connectors: slots.withLock { $0.count })
   }
 
   /// Stops all runs and returns once they have ended. Sinks first finish the records that they have received.
-  public func drain() async {
+  package func drain() async {
     isStopping.store(true, ordering: .releasing)
     let slots = slots.withLock { slots in slots.sorted { $0.key < $1.key }.map(\.value) }
     await withTaskGroup(of: Void.self) { group in

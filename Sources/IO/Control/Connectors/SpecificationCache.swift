@@ -3,12 +3,12 @@ import Glibc
 import Wire
 
 /// Stores one file per type, `{"program":…,"spec":…}`. A corrupt or outdated file counts as a miss.
-public struct SpecificationCache: Sendable {
+package struct SpecificationCache: Sendable {
   private static let bytesMax = 8 << 20
   private let directory: String
 
   /// - Parameter directory: Created if it does not exist.
-  public init(directory: String) { self.directory = directory }
+  package init(directory: String) { self.directory = directory }
 
   /// Returns the cached `spec` if the type's program is unchanged.
   func spec(of type: ConnectorType) -> JSONValue? {

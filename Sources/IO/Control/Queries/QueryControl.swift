@@ -56,18 +56,7 @@ extension Queries {
       differences: {
         settings.adopting(plan).differences(
           from: $0.spec.settings["replacement"] ?? $0.spec.settings)
-      }, on: executor
-    ) { [self] result in
-      guard plan.usesPanes || plan.sharesDistinctValues, case .failure(let error) = result,
-        error.unsupportedFeature != nil
-      else { return reply(result) }
-      // During a rolling upgrade, the state has the layout of earlier versions.
-      var plan = plan
-      (plan.usesPanes, plan.sharesDistinctValues) = (false, false)
-      ensure(
-        kind, name, settings, plan, createOnly: createOnly, client: client, on: executor,
-        reply: reply)
-    }
+      }, on: executor, reply: reply)
   }
 
   /// Starts over from `start` with an empty state, and with the streams that now have the names in the statement.

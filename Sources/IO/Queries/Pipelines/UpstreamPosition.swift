@@ -9,7 +9,7 @@ struct UpstreamPosition: Sendable {
     var silenceMilliseconds: Int64
   }
 
-  /// The next offsets of each input. Empty for a node of version 0.2, for which no reader waits.
+  /// The next offsets of each input.
   var offsets: [[Offset]] = []
   /// For a window or an interval join, the earliest event time that its later results can have.
   var horizon: Int64?

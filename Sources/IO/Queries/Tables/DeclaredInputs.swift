@@ -3,13 +3,6 @@ import EngineCore
 import Wire
 
 extension Engine {
-  /// During a rolling upgrade, statements run as they do in earlier versions.
-  private var allNodesSupportTables: Bool {
-    (services.cluster?.lastView?.nodes ?? []).allSatisfy {
-      $0.features.contains(Feature.tables.rawValue)
-    }
-  }
-
   /// Returns the definition to validate. The inputs are not known yet, so every word of the statement may name one.
   func declaringInputs(of original: ContinuousDefinition) -> ContinuousDefinition {
     var definition = original
@@ -28,7 +21,6 @@ extension Engine {
     let streams =
       names.map { ($0, HistoryName.stream(of: $0)) }
       + definition.joins.map { ($0.table, HistoryName.stream(of: $0.stream)) }
-    guard allNodesSupportTables else { return definition }
     definition.declaredTables = streams.compactMap { table, name in
       let columns = stream(named: name)?.spec.columns?.declared ?? []
       let special = columns.filter { $0.scale != nil || $0.ignoresCase }
@@ -46,7 +38,7 @@ extension Engine {
       plan.inputs.contains { $0.table == table.name }
     }
     plan.publishesCommits =
-      plan.kind == .view && plan.hasSourceTable && allNodesSupportTables
+      plan.kind == .view && plan.hasSourceTable
       && plan.inputs.compactMap { stream(named: $0.stream) }.contains {
         $0.table != nil || $0.view?.publishesCommits == true
           || !connectors(that: .write, $0).filter(\.isSource).isEmpty

@@ -4,7 +4,7 @@ import NIOCore
 import RunJournals
 import Wire
 
-/// The messages are JSON, so that a later version can add fields. Version 0.3 responds with an empty message.
+/// The messages are JSON, so that a later version can add fields.
 struct SourceCall {
   /// Takes the place of the incarnation in a `RowsCall`, which is never this high.
   private static let prefix = UInt64.max
@@ -33,9 +33,8 @@ struct SourceCall {
     return ByteBuffer(string: document.text())
   }
 
-  /// A node of version 0.3 cannot tell where its commits end, so any offsets will do.
   func decodeResult(_ response: ByteBuffer) -> SourceProgress {
-    guard let document = try? JSONValue.parse(response) else { return anywhere }
+    guard let document = try? JSONValue.parse(response) else { return SourceProgress() }
     var progress = SourceProgress(isStopped: document["stopped"] == true)
     for (name, offsets) in document["ends"]?.asObject ?? [:] {
       progress.ends[UInt64(name) ?? 0] = offsets.asTexts?.map { Offset(UInt64($0) ?? 0) }

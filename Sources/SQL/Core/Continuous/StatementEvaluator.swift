@@ -26,7 +26,6 @@ package final class StatementEvaluator: StepEvaluator {
     plan.isStateless = evaluator is PerRecordOperator && latestTables.isEmpty
     plan.usesPanes = eventTime?.usesPanes == true
     plan.sharesDistinctValues = (evaluator as? AggregateView)?.sharesDistinctEntries == true
-    plan.hasTopList = outline?.order.isEmpty == false
     let keyColumns = evaluator.keyResults.map { result in result.map { plan.columns[$0] } ?? "" }
     if keyColumns.first?.isEmpty == false { plan.keyColumns = keyColumns }
     self.plan = plan

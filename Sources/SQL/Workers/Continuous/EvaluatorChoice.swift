@@ -23,7 +23,7 @@ enum EvaluatorChoice {
   /// The plan has `fieldQuestions`.
   case needsFields(ContinuousPlan)
 
-  /// A statement that needs no stages gets none, so that the views of earlier releases keep their state.
+  /// A statement that needs no stages gets none. The choice selects the stored form of the state.
   /// - Parameter isValidated: Whether validation has accepted the definition, which then lacks `views`.
   init(_ definition: ContinuousDefinition, isValidated: Bool, in state: StateFile) throws(SQLError)
   {

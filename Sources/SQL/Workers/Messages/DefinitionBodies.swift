@@ -159,7 +159,6 @@ extension ContinuousPlan: MessageStruct {
     code(&usesEventTime)
     code(&usesPanes)
     code(&sharesDistinctValues)
-    code(&hasTopList)
     code(&keyColumns)
     code(&warnings)
     code(&stages)

@@ -2,7 +2,7 @@
 import Wire
 
 package protocol RelocatingStore: Sendable {
-  /// Call this before any shard is opened. Until then, erased records are only purged once they are trimmed.
+  /// Call this before any shard is opened.
   func startRelocations(_ policy: RelocationPolicy)
 
   /// Deletes the retired pools that are empty, and replies on any executor with the shards in the others.
@@ -16,15 +16,10 @@ package protocol RelocatingStore: Sendable {
 
 /// Both functions are called on any thread.
 package struct RelocationPolicy: Sendable {
-  package enum Refusal: Sendable {
-    /// Some node cannot read relocated logs. The text has full sentences.
-    case unsupported(String)
-    case failed(String)
-  }
   package typealias Enable =
-    @Sendable (any Executor, _ reply: @escaping @Sendable (Refusal?) -> Void) -> Void
+    @Sendable (any Executor, _ reply: @escaping @Sendable (MetaError?) -> Void) -> Void
 
-  /// Whether any shard may have been relocated.
+  /// Whether any shard may have been relocated. Until then, opening and creating a shard need fewer requests.
   package let isEnabled: @Sendable () -> Bool
   /// Makes `isEnabled` true on every node.
   package let enable: Enable
@@ -34,9 +29,9 @@ package struct RelocationPolicy: Sendable {
     self.enable = enable
   }
 
-  /// A policy that never changes.
+  /// A policy that never changes. Unless it is enabled, erasures fail.
   package init(isEnabled: Bool) {
     self.isEnabled = { isEnabled }
-    enable = { _, reply in reply(isEnabled ? nil : .unsupported("Relocation is not enabled.")) }
+    enable = { _, reply in reply(isEnabled ? nil : .failed("this store relocates no shards")) }
   }
 }

@@ -46,8 +46,6 @@ package enum ScrubFailure: Error {
 
   /// The records can be purged once the shard is trimmed up to `until`, or up to its tail if that is nil.
   case retained(until: Offset?)
-  case snapshotNotStored
-  case purgeFailed(any Error)
   /// The shard's relocation to a new log has not completed. The error's description has full sentences.
   case relocation(any Error)
 
@@ -81,8 +79,6 @@ extension ScrubFailure: CustomStringConvertible {
       "NATS holds the records until retention or tiering passes them. To finish sooner, enable "
         + "tiering with a short local window, or trim the shard up to "
         + (end.map { "offset \($0)." } ?? "its tail.")
-    case .snapshotNotStored: "NATS has not stored the state snapshot that precedes the purge."
-    case .purgeFailed(let error): "NATS has not confirmed the purge: \(error)."
     case .relocation(let error): "\(error)"
     case .bucket(let error): "The records may still be in the bucket: \(error)."
     }

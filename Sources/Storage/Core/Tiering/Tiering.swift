@@ -27,16 +27,3 @@ package protocol TrimClient: LogClient {
   /// The trim may or may not have taken effect.
   func log(_ shard: ShardID, trimFailed error: LogError)
 }
-
-extension LogError {
-  private static let bucketPrefix = "object storage: "
-
-  /// A form of `lost`, because a new case would break programs that switch over this public type.
-  package static func bucket(_ reason: String) -> LogError { .lost(bucketPrefix + reason) }
-
-  /// The reason, if the error was created by `bucket`.
-  package var bucketFailure: String? {
-    guard case .lost(let reason) = self, reason.hasPrefix(Self.bucketPrefix) else { return nil }
-    return String(reason.dropFirst(Self.bucketPrefix.count))
-  }
-}

@@ -4,7 +4,7 @@ import StorageCore
 import Synchronization
 import Wire
 
-public enum BackupFailure: Error, Sendable, Equatable {
+package enum BackupFailure: Error, Sendable, Equatable {
   /// Another backup is in progress.
   case isRunning
   case stopping

@@ -71,21 +71,17 @@ final class PoolSweep {
 
   private func retire(_ pool: PoolID, reply: @escaping Reply) {
     let retirement = PoolRetirement(context, run: loop.value.random.next())
-    let enabled: (RelocationPolicy.Refusal?) -> Void = { refusal in
-      switch refusal {
-      case .failed(let reason): reply(.success(.notEnabled(reason)))
-      case .unsupported(let reason): reply(.success(.needsUpgrade(reason)))
-      case nil:
-        retirement.begin(pool) { result in
-          guard case .success(nil) = result else { return reply(result) }
-          retirement.deleteIfEmpty(pool, reply: reply)
-        }
+    let enabled: (MetaError?) -> Void = { error in
+      if let error { return reply(.success(.notEnabled(error))) }
+      retirement.begin(pool) { result in
+        guard case .success(nil) = result else { return reply(result) }
+        retirement.deleteIfEmpty(pool, reply: reply)
       }
     }
     guard !context.relocations.isEnabled else { return enabled(nil) }
     let confined = executor.confine(enabled)
-    context.relocations.policy.enable(executor) { [executor] refusal in
-      executor.execute { confined(refusal) }
+    context.relocations.policy.enable(executor) { [executor] error in
+      executor.execute { confined(error) }
     }
   }
 }

@@ -77,10 +77,10 @@ final class RecordScan {
     guard let state = currentState() else { return }
     let (first, log) = (max(offset, state.earliest), shard.messages.name)
     switch outcome {
-    case .run(let run, _) where run.end <= from: skip(to: run.end, at: run.next)
+    case .run(let run) where run.end <= from: skip(to: run.end, at: run.next)
     case .gone(let end, let next) where end <= from: skip(to: end, at: next)
     case .noRecords(let next, let isAfterGap): fetch(at: next, isAfterGap: isAfterGap)
-    case .run(let run, _):
+    case .run(let run):
       let bytes = run.messages.reduce(0) { $1.end > from ? $0 + $1.byteCount : $0 }
       let end = ScanPosition(offset: run.end, sequence: run.next, log: shard.locator.log)
       reply(.intact(upTo: end, bytes: bytes))

@@ -8,18 +8,17 @@ enum RelocationStatus: Error {
   case searching(at: Offset, end: Offset)
   case copying(at: Offset, end: Offset)
   case deleting
-  /// The records can only be purged, and `purge` is the reason that they are not purged yet.
-  case unsupported(String, purge: ScrubFailure)
-  case notEnabled(String)
   case noSpace(bytes: Int, limit: String)
   case failed(action: String, reason: String)
   case missingRecords(before: Offset)
   case replicasBehind(log: String, servers: [String])
   case poolInUse(PoolID, shards: [ShardID])
-  /// The text has full sentences.
-  case needsUpgrade(String)
   case unusedLog(String)
   indirect case sweeping(RelocationStatus, poolsLeft: Int)
+
+  static func notEnabled(_ error: MetaError) -> RelocationStatus {
+    .failed(action: "record the first relocation in the catalog", reason: "\(error)")
+  }
 }
 
 extension RelocationStatus: CustomStringConvertible {
@@ -33,10 +32,6 @@ extension RelocationStatus: CustomStringConvertible {
       "The copy of the shard to a new log in NATS has reached offset \(offset) of \(end)."
     case .deleting:
       "NATS has not deleted the shard's former log yet. A running backup postpones the deletion."
-    case .unsupported(let reason, let purge):
-      "\(purge) The bytes then remain in the files of NATS, because the shard cannot be copied to "
-        + "a new log. \(reason)"
-    case .notEnabled(let reason): "The feature \"relocation\" cannot be enabled now: \(reason)."
     case .noSpace(let bytes, let limit):
       "NATS has no space for a copy of the shard, which needs \(bytes) bytes on each replica: "
         + "\(limit)."
@@ -51,7 +46,6 @@ extension RelocationStatus: CustomStringConvertible {
       "The log \(pool.log.text) in NATS is deleted once its other shards have been copied out of "
         + "it. Shards left: \(shards.count)"
         + (shards.first.map { ", such as the shard with the ID \($0)." } ?? ".")
-    case .needsUpgrade(let reason): reason
     case .unusedLog(let log):
       "NATS still has the log \(log), which no resource uses. If its deletion was interrupted, it "
         + "is deleted after an hour. A running backup postpones that."

@@ -92,29 +92,11 @@ final class ShardRelocator {
   }
 
   private func enable() {
-    let enabled = job.step { [self] (refusal: RelocationPolicy.Refusal?) in
-      switch refusal {
-      case nil: deleteFormerLogs { [self] in prepare() }
-      case .failed(let reason): job.fail(.notEnabled(reason))
-      case .unsupported(let reason): purge(because: reason)
-      }
+    let enabled = job.step { [self] (error: MetaError?) in
+      if let error { return job.fail(.notEnabled(error)) }
+      deleteFormerLogs { [self] in prepare() }
     }
     context.relocations.policy.enable(context.executor, enabled)
-  }
-
-  private func purge(because reason: String) {
-    let end: Offset
-    switch job.goal {
-    case .erase(let mask): end = mask.end
-    case .removeTrimmed(let before): end = before
-    case .leave: return job.fail(.notEnabled(reason))
-    }
-    job.endTurn()
-    let purged = job.step { [job] (outcome: ScrubOutcome) in
-      guard case .waiting(let failure) = outcome else { return job.finish(.done) }
-      job.fail(.unsupported(reason, purge: failure))
-    }
-    ErasurePurge(id: shard.id, loop: job.loop.confined, reply: purged).start(before: end)
   }
 
   private func choosePool(after pools: [PoolID]) {

@@ -28,7 +28,7 @@ enum EventTimeKey: UInt8 {
   case watermark, closedWindows, sessionsByGroup, sessionsByEnd
   /// See `Emitter.writtenRows`.
   case writtenRows
-  /// The last watermark of version 0.2, which dropped the joined records that earlier source records would need.
+  /// A stored time before which source records are rejected, because their joined records are no longer held.
   case earliestSource
 
   var prefix: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue]) }

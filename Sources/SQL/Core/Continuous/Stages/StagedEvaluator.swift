@@ -81,7 +81,6 @@ package final class StagedEvaluator: StepEvaluator {
         stage.output.map { "\($0.sqlQuoted) AS (\(stage.definition.sql))" } ?? stage.definition.sql)
     }
     plan.readsClock = stagePlan.readsClock
-    plan.hasTopList = stages.last?.evaluator.plan.hasTopList == true
     plan.keyColumns = stages.last?.evaluator.plan.keyColumns ?? []
     plan.warnings += warnings + stagePlan.storedStreams.ordered().map(Self.warning(aboutStoring:))
     self.plan = plan

@@ -48,7 +48,7 @@ final class AggregateView: ContinuousOperator {
   private let plan: AggregatePlan
   private let slots: [SlotInputs.Slot]
   private let distinctSets: [[Int]]
-  /// The slots whose rounding errors follow all accumulators, where earlier releases ignore them.
+  /// The slots whose rounding errors follow all accumulators.
   private let sums: [Int]
   private let isGroupedByKey: Bool
   private let connection: SQLConnection
