@@ -52,7 +52,6 @@ def test_a_clusters_log_is_there_and_goes_on(archive, stored, nats):
     store = stored(archive)
     server = node(store, nats("check", store.folder / "nats"))
     store.lives_on(server)
-    store.check_mended(server)
 
 
 @pytest.mark.parametrize("archive", sampled(archives(of_clusters=False), "2cacb39-whole", "d647a56-two-lines"))

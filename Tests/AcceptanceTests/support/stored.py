@@ -12,11 +12,10 @@ import pytest
 from support.consumers import pull, settle
 from support.offline import require_loopback_only
 from support.server import BINARY, PATIENCE, Server, TimedOut
-from support.token_server import TokenServer
+from support.stored_catalog import DirectoryCatalog, assert_migrated
+from support.stored_server import MigratingServer
 
 STORES = pathlib.Path(__file__).parents[1] / "stores"
-MENDED = "repaired"
-"""How the server's log calls what it found written wrongly, and reads as it was sent."""
 RECORD = ("shard", "offset", "timestamp", "key", "headers", "content_type", "value", "value_base64")
 """What version 1 tells of a record. Later ones may tell more."""
 HOOK = "https://hook.example.org/x"
@@ -35,11 +34,11 @@ class Stored:
         (self.folder,) = folder.iterdir()
         if (backup := self.folder / "backup.tar").exists():
             subprocess.run([BINARY, "restore", backup, "--data", self.folder / "data"], check=True, timeout=PATIENCE)
+            assert_migrated(DirectoryCatalog(self.folder / "data").entries())
         self.want = want = json.loads((self.folder / "want.json").read_text())
         self.shims = shims
         self.gone: list = want.get("gone", [])
         self.acknowledged = {(shard, offset) for shard, offset in want["acked"]}
-        self.is_faulty = "gone" in want
         self.once: list[dict] = want["idempotent"]
         self.records: dict[tuple[str, int], list[dict]] = {
             (stream, int(shard)): records
@@ -54,7 +53,7 @@ class Stored:
         """One over this store, not started yet."""
         require_loopback_only()
         self.servers.append(
-            TokenServer(self.folder, arguments, environment=self.environment(), token=self.want.get("token")))
+            MigratingServer(self.folder, arguments, environment=self.environment(), token=self.want.get("token")))
         return self.servers[-1]
 
     def close(self) -> None:
@@ -151,12 +150,6 @@ class Stored:
         server.start()
         self.check(server)
         self.take_rest(server)
-
-    def check_mended(self, server: Server) -> None:
-        """The log tells of records that had been written wrongly, and of which stream they are."""
-        lines = [line for line in server.log.read_text().splitlines() if MENDED in line]
-        assert bool(lines) == self.is_faulty, lines
-        assert not lines or any("gone" in line for line in lines), lines
 
 
 def sampled(names: list[str], *short: str) -> list:

@@ -2,14 +2,18 @@
 
 import http.server
 import json
+import os
 import pathlib
 import ssl
+import subprocess
 import tarfile
 import threading
 import time
 from typing import NamedTuple
 
+from support.server import BINARY, PATIENCE
 from support.stored import STORES
+from support.stored_catalog import DirectoryCatalog, assert_migrated
 from support.token_server import TokenServer
 
 
@@ -111,6 +115,16 @@ class OpenStore:
 
     def __init__(self, server: TokenServer, proxy: Proxy, want):
         self.server, self.proxy, self.want = server, proxy, want
+        self.data = server.directory / "data"
+
+    def run_tool(self, *arguments):
+        environment = {**os.environ, **self.server.environment}
+        subprocess.run([BINARY, *arguments], env=environment, check=True, timeout=PATIENCE)
+
+    def restore(self, *source):
+        """Restores into the data directory, which must then have the current format before any server opens it."""
+        self.run_tool("restore", *source, "--data", self.data)
+        assert_migrated(DirectoryCatalog(self.data).entries())
 
     def request(self, method, path, body=None, headers=None):
         return self.server.request(method, path, body, headers)

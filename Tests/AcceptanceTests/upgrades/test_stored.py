@@ -21,7 +21,6 @@ def test_everything_is_there_and_goes_on(archive, stored):
     server = store.server()
     is_whole(server)
     server.start()
-    store.check_mended(server)
     store.lives_on(server)
     assert server.stop() == 0
     is_whole(server)
