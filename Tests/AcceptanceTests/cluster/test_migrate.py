@@ -13,6 +13,7 @@ import pytest
 from migration import migrate, run
 from nodes import Node, everything, in_order
 from support.connectors import ConnectorServer
+from support.consumers import take
 from support.server import BINARY, LONG, TimedOut
 
 BULK = 64 if LONG else 24
@@ -73,6 +74,8 @@ def fill(server):
     done, open_ = pulled[::2], pulled[1::2]
     answer = server.request("POST", "/v1/subscriptions/billing:ack", {"ack": [one["ack_id"] for one in done]})
     assert {one["status"] for one in answer.json["results"]} == {"ok"}
+    fields = {"stream": "orders", "start": "earliest", "where": "n = 2"}
+    assert server.request("PUT", "/v1/subscriptions/filtered", fields).status == 201
     server.odd("numbers", "count", count=50)
     server.wait_for("numbers", "completed")
     page = server.read("orders", limit=40).json
@@ -214,6 +217,10 @@ def test_what_was_acknowledged_stays_so_and_what_was_in_flight_comes_again(befor
         assert answer.status == 200, answer
         seen |= places(answer.json["messages"])
         assert seen <= wanted
+
+
+def test_a_subscription_keeps_its_filter(node):
+    assert [one["record"]["value"] for one in take(node, "filtered", 1)] == [{"n": 2}]
 
 
 def test_connectors_have_their_checkpoints_and_logs(before, node):

@@ -1,5 +1,5 @@
-"""A cluster goes from an older release to this one, node by node under load, and back: nothing that was acknowledged is
-lost or comes twice, and no client has to do more than to try again.
+"""A cluster goes from the last release to this one, node by node under load, after a rollback before its last node:
+nothing that was acknowledged is lost or comes twice, and no client has to do more than to try again.
 
 `make upgrade-test BEFORE=COMMIT` builds the older one; MILLRACE_BEFORE names a binary that is there.
 """
@@ -10,7 +10,6 @@ import collections
 import contextlib
 import http.client
 import json
-import os
 import pathlib
 import shutil
 import sys
@@ -22,8 +21,10 @@ import pytest
 
 from asking import get, nodes, until, view
 from support.connectors import program
+from support.earlier_release import BEFORE, needs_earlier_release
 from support.receiver import SECRET, Receiver
 from support.server import BINARY, LONG, ROOT, TimedOut
+from upgrading import MIGRATED, REFUSAL, failed_start, store_format, upgrade_warnings, wait_for_format, waiting_for
 
 sys.path += [str(ROOT / "scripts"), str(ROOT / "Tests/faults")]
 
@@ -33,9 +34,8 @@ from cluster import Cluster, Node, scratch  # noqa: E402
 from history import record_in  # noqa: E402
 from load import SEED, Load  # noqa: E402
 
-BEFORE = os.environ.get("MILLRACE_BEFORE")
 NAME = "upgraded"
-SETTLE = 5 if LONG else 1
+SETTLE = 3 if LONG else 1
 """Seconds of load between two nodes' turns, while both releases are at work."""
 HOOK, REFUSER = f"{NAME}.hook", f"{NAME}.refuser"
 """Other subscriptions to the same stream: a webhook, and one whose consumer gives every record up."""
@@ -263,8 +263,44 @@ def replace(load: UpgradeLoad, node: Node, binary: str) -> None:
     time.sleep(SETTLE)
 
 
-@pytest.mark.skipif(not BEFORE, reason="runs only in `make upgrade-test BEFORE=COMMIT`")
-def test_an_upgrade_node_by_node_and_the_way_back_lose_nothing(older: Cluster) -> None:
+def roll_back_before_the_last_node(load: UpgradeLoad) -> None:
+    *upgraded, last = load.cluster.nodes
+    replace(load, upgraded[0], str(BINARY))
+    wait_for_format(upgraded[:1], waiting_for("n2", "n3"))
+    replace(load, upgraded[1], str(BINARY))
+    wait_for_format(upgraded, waiting_for("n3"))
+    with load.trouble("the last old node stops"):
+        assert last.stop(60) == 0, last.last_words()
+    until(lambda: upgrade_warnings(upgraded[0]), "the unfinished upgrade is listed")
+    # A migration that must not start has no event to wait for.
+    time.sleep(SETTLE)
+    assert [store_format(node) for node in upgraded] == [waiting_for("n3")] * 2
+    with load.trouble("the last old node returns"):
+        load.restart(last)
+    until(lambda: not upgrade_warnings(upgraded[0]), "the warning ends")
+    for node in upgraded:
+        replace(load, node, str(BEFORE))
+
+
+def upgrade(load: UpgradeLoad) -> None:
+    """Begins with the node that was not upgraded before the rollback, so that another one is the last."""
+    first, second, last = reversed(load.cluster.nodes)
+    replace(load, first, str(BINARY))
+    wait_for_format([first], waiting_for("n1", "n2"))
+    replace(load, second, str(BINARY))
+    wait_for_format([first, second], waiting_for("n1"))
+    replace(load, last, str(BINARY))
+    with load.trouble("the migration"):
+        wait_for_format(load.cluster.nodes, MIGRATED)
+    with load.trouble("a rollback that is too late"):
+        assert last.stop(60) == 0, last.last_words()
+        assert REFUSAL in failed_start(last, BEFORE)
+        last.binary = str(BINARY)
+        load.restart(last)
+
+
+@needs_earlier_release
+def test_a_rollback_and_an_upgrade_node_by_node_lose_nothing(older: Cluster) -> None:
     until(lambda: all(len(view(node)) == 3 for node in older.nodes), "all nodes see all")
     for path, body in (
             (f"/v1/streams/{DEAD}", {"shards": 2}), (f"/v1/streams/{SOURCE}", {}),
@@ -275,9 +311,8 @@ def test_an_upgrade_node_by_node_and_the_way_back_lose_nothing(older: Cluster) -
         assert status == 201, answer
     with Receiver() as receiver:
         with UpgradeLoad(older, receiver) as load:
-            for binary in (str(BINARY), str(BEFORE)):
-                for node in older.nodes:
-                    replace(load, node, binary)
+            roll_back_before_the_last_node(load)
+            upgrade(load)
     numbers = read_source(older)
     assert numbers == list(range(len(numbers))), "what the connector read came once, in its order"
     said = collections.Counter(one.said for one in load.history.appends if one.outcome != "ok")

@@ -240,3 +240,21 @@ def test_the_rows_equal_a_model_despite_trims_kills_and_a_restore(fresh, tmp_pat
     assert tool("restore", tmp_path / "backup.tar", "--data", data(restored)).returncode == 0
     assert tool("verify", data(restored)).returncode == 0
     assert rows(restored.start(), "t") == model
+
+
+def test_a_view_that_missed_changes_of_another_view_continues_only_with_a_reset(server, name):
+    source, view, path = f"{name}.latest", f"{name}.sum", f"/v1/views/{name}.sum"
+    server.create(name)
+    create(server, "views", source, f'SELECT k, max(v) AS v FROM "{name}" GROUP BY k')
+    create(server, "views", view, f'SELECT sum(v) AS v FROM "{source}"')
+    rows(server, view)
+    assert server.request("POST", f"{path}:pause").status == 200
+    wait_for(server, path, lambda status: status["state"] == "paused")
+    append(server, name, [{"k": 1, "v": 5}])
+    rows(server, source)
+    trim(server, source)
+    for action in ("resume", "resume?skip=true"):
+        assert server.request("POST", f"{path}:{action}").status == 200
+        wait_for(server, path, lambda status: status["state"] == "failed")
+    assert server.request("POST", f"{path}:reset").status == 200
+    assert rows(server, view) == {"[]": {"v": 5}}
