@@ -36,8 +36,8 @@ package struct EngineSettings: Sendable {
   package init() {}
 }
 
-/// The one entry point that the other modules and embedding programs use. It is large because that interface is. A
-/// typical method looks up a resource and calls the type that does the work. New logic belongs in those types.
+/// The one entry point that the other modules use. It is large because that interface is. A typical method
+/// looks up a resource and calls the type that does the work. New logic belongs in those types.
 package final class Engine: Sendable {
   package let catalog: Catalog
   package let meta: any MetaStore

@@ -92,7 +92,7 @@ extension RunCheckpoint {
     return buffer
   }
 
-  /// Returns nil if the annex is not a checkpoint or was written by a newer version.
+  /// Returns nil if the annex is not a checkpoint.
   package init?(_ annex: ByteBuffer) {
     let read = annex.withUnsafeReadableBytes { bytes -> RunCheckpoint? in
       guard (try? JSONScanner.value(bytes)) != nil else { return nil }

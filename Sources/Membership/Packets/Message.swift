@@ -62,10 +62,8 @@ extension Message {
 /// The digest of the sender's member list, and how long it has been unchanged. Old digests that differ indicate a
 /// missed update, whereas recent ones may differ because gossip is still in flight.
 package struct ViewMark: Hashable, Sendable {
-  /// `settled` counts tenths of a second and saturates at this value.
-  static let settledMax = UInt8.max
-
   package var hash: UInt64
+  /// Tenths of a second. The value saturates.
   package var settled: UInt8
 
   package init(hash: UInt64, settled: UInt8) {

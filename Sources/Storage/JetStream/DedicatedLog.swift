@@ -14,8 +14,6 @@ protocol ShardMessages {
   func lastSnapshot(reply: @escaping LogCompletion<LoggedMessage?>)
   /// Deletes frame messages and snapshot parts below these sequence numbers, where `frames <= snapshots`.
   func purge(frames: UInt64, snapshots: UInt64)
-  /// Like `purge`, but reports the outcome.
-  func purgeFrames(below sequence: UInt64, reply: @escaping LogCompletion<Void>)
 }
 
 struct DedicatedLog: ShardMessages, Sendable {
@@ -82,12 +80,6 @@ struct DedicatedLog: ShardMessages, Sendable {
       message.subject = isSnapshot ? originalNames.snapshots : originalNames.frames
     }
     return message
-  }
-
-  func purgeFrames(below sequence: UInt64, reply: @escaping LogCompletion<Void>) {
-    guard sequence > base + 1 else { return context.executor.execute { reply(.success(())) } }
-    context.logs.purge(
-      names.log, subject: names.frames, below: sequence - base, on: context.executor, reply: reply)
   }
 
   /// Failures are ignored, because the next purge covers the same messages.

@@ -4,7 +4,7 @@ import Synchronization
 import Wire
 
 /// A shard's state is known only after it is opened here, so `recovered` is empty and only the owner can read.
-package final class JetStreamStore: LogStore, PoolingStore, RelocatingStore,
+package final class JetStreamStore: LogStore, PoolingStore, ScrubbingStore, RelocatingStore,
   SweepingStore
 {
   private let logs: any ReplicatedLogs

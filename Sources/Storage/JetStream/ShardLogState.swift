@@ -64,8 +64,6 @@ package struct ShardLogState: Sendable {
 
   /// The `position` of the first retained frame.
   var keptFrom: Int { index.entries.first?.position ?? position }
-  /// The first offset of the message `keptSequence`, which may precede `earliest`.
-  var keptOffset: Offset { index.entries.first?.offset ?? tail }
   /// The sequence number of the first message with retained records, or of the next message if there is none.
   var keptSequence: UInt64 { index.entries.first?.sequence ?? sequence + 1 }
 

@@ -179,6 +179,13 @@ struct TokensCreate: AsyncParsableCommand {
 
   /// Writes the token to the server's `new-tokens` folder. If the server is running, waits for it to load the token.
   private func writeForImport(_ seed: TokenSeed, in data: String) throws(StartFailure) {
+    do {
+      // The server reports a catalog that is missing or unreadable.
+      let counters = try? SQLiteMeta.list(StoreFormat.bucket, at: "\(data)/catalog.db")
+      _ = try StoreFormat.find(in: counters ?? [])
+    } catch {
+      throw StartFailure(error, data: data)
+    }
     let folder = "\(data)/\(TokenImporter.folder)"
     let path = "\(folder)/\(seed.name)"
     for directory in [data, folder] { mkdir(directory, 0o700) }

@@ -21,7 +21,7 @@ def test_a_node_ignores_an_unknown_counter_and_stops_serving_a_later_format():
     with new_cluster() as cluster:
         [node] = cluster.start().nodes
         assert store_format(node) == send(node, "POST", "/v1/cluster:finish-upgrade")["format"] == MIGRATED
-        write_counter(cluster, "unknown", b"7")
+        write_counter(cluster, "unknown", b"text")
         stream = ModelStream(node, "events")
         stream.append(node)
         restart(cluster, node)

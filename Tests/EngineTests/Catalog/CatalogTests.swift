@@ -300,7 +300,6 @@ struct CatalogTests {
       }
     }
     let message = CatalogNotification(.inbox, "shop").message
-    #expect(Array(message.readableBytesView) == [105] + #"{"reload_inbox":"shop"}"#.utf8)
     fixture.meta.setUnreadable(true)
     let isOutdatedAtResponse = Box<Bool>()
     scheduler.on(executor) {

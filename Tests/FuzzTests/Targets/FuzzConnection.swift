@@ -22,7 +22,7 @@ final class FuzzConnection {
       admit: { head, _, _ in head.path == "/no" ? BufferedResponse(415) : nil },
       isBulk: { _ in false }, render: { Problem($0).answer(requestID: $1) }, accessLog: nil)
     state = LoopState(
-      eventLoop: loop, index: 0, totals: TransportTotals(loops: 1), limits: limits, hooks: hooks,
+      eventLoop: loop, totals: TransportTotals(), limits: limits, hooks: hooks,
       certificates: nil, logger: Logger(label: "fuzz") { _ in SwiftLogNoOpLogHandler() },
       heldBodyBytesMax: 4096, heldAnswerBytesMax: 1 << 20, requestIDSeed: 1,
       handle: { [unowned self] in handle($0) })

@@ -141,7 +141,7 @@ struct ForwardedRequestTests {
       var raw = try RawNode(two)
       let (_, proof) = try raw.greet()
       #expect(try raw.ask(PeerPath.proof, proof).isOK)
-      try raw.send("GET", "/v1/subscriptions/work", [])
+      try raw.send("GET", "/v1/subscriptions/work", [], ["millrace-access", "- admin"])
       let (isOK, body) = try raw.answer()
       let text = String(decoding: body, as: UTF8.self)
       #expect(!isOK && text.contains("\"owner_moved\"") && text.contains("\"applied\":\"no\""))

@@ -64,6 +64,7 @@ extension Directory {
     _ name: String, from before: Entry?, to document: Document?, on executor: any Executor,
     reply: @escaping Reply<Outcome?>
   ) {
+    if let refusal = layout.refusal { return reply(.failure(.failed(refusal, applied: .no))) }
     let complete: @Sendable (Result<Entry?, MetaError>) -> Void = { [self] result in
       switch result {
       case .success(let now):

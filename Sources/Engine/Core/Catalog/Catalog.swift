@@ -95,7 +95,7 @@ package final class Catalog: Sendable {
       index?.replace(before.map { [$0.journal] }, with: now.map { [$0.journal] }, of: nil)
     }
     streams = Directory(
-      contents.streams, meta: meta, isShared: index != nil,
+      contents.streams, meta: meta, layout: layout, isShared: index != nil,
       make: { $0.stream(revision: $1, before: $2, maker: maker, schedule: expiries) },
       changed: { [streamWatchers, erasures] before, now in
         ledger.replace(before, with: now)
@@ -111,7 +111,7 @@ package final class Catalog: Sendable {
     // Streams are reloaded before the entries that refer to them. Otherwise a new stream would appear to be deleted.
     let knowStreams: Directory<Stream>.Preparation = streams.reloadStale(on:then:)
     subscriptions = Directory(
-      contents.subscriptions, meta: meta, isShared: index != nil,
+      contents.subscriptions, meta: meta, layout: layout, isShared: index != nil,
       make: { document, revision, before in
         document.subscription(
           revision: revision, journal: before?.journal ?? maker.shards([document.journal])[0],
@@ -125,7 +125,7 @@ package final class Catalog: Sendable {
         subscriptionChanged(before, now)
       }, prepare: knowStreams)
     connectors = Directory(
-      contents.connectors, meta: meta, isShared: index != nil,
+      contents.connectors, meta: meta, layout: layout, isShared: index != nil,
       make: { $0.connector(revision: $1, before: $2, maker: maker) },
       changed: { [cleanups] before, now in
         ledger.replace(before, with: now)
@@ -134,18 +134,18 @@ package final class Catalog: Sendable {
         connectorChanged(before, now)
       }, prepare: knowStreams)
     queries = Directory(
-      contents.queries, meta: meta, isShared: index != nil,
+      contents.queries, meta: meta, layout: layout, isShared: index != nil,
       make: { $0.query(.query, revision: $1, before: $2, maker: maker) },
       changed: { before, now in
         registerQuery(before, now)
         queryChanged(before, now)
       }, prepare: knowStreams)
     tokens = Directory(
-      contents.tokens, meta: meta, isShared: index != nil,
+      contents.tokens, meta: meta, layout: layout, isShared: index != nil,
       make: { Token($0, revision: $1, before: $2) },
       changed: { [tokenIndex] in tokenIndex.replace($0, with: $1) })
     inboxes = Directory(
-      contents.inboxes, meta: meta, isShared: index != nil,
+      contents.inboxes, meta: meta, layout: layout, isShared: index != nil,
       make: { Inbox($0, revision: $1, before: $2) }, changed: { ledger.replace($0, with: $1) },
       prepare: knowStreams)
     registerStoredEntries(in: index, registerQuery)

@@ -71,16 +71,16 @@ package struct CatalogContents: Sendable {
     contents.queries = try documents(list)
     contents.tokens = try documents(list)
     contents.inboxes = try documents(list)
-    for record in try records(in: ShardIDBlock.bucket, list) where record.key != StoreFormat.key {
+    for record in try records(in: ShardIDBlock.bucket, list) {
+      if let flag = StoreLayout.Flag(rawValue: record.key) { contents.flags.insert(flag) }
+      guard record.key == ShardIDBlock.key || record.key == epochKey else { continue }
       guard let value = UInt64(String(decoding: record.value, as: UTF8.self)) else {
         throw .document(key: record.key, reason: "the value is not a number")
       }
-      switch record.key {
-      case ShardIDBlock.key:
-        contents.shardIDs = ShardIDBlock(
-          next: value, end: value, revision: record.revision)
-      case epochKey: contents.hasEpoch = true  // `claimEpoch` reads it again.
-      default: if let flag = StoreLayout.Flag(rawValue: record.key) { contents.flags.insert(flag) }
+      if record.key == epochKey {
+        contents.hasEpoch = true  // `claimEpoch` reads it again.
+      } else {
+        contents.shardIDs = ShardIDBlock(next: value, end: value, revision: record.revision)
       }
     }
     return contents

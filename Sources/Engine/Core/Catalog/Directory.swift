@@ -75,6 +75,7 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
   private let state: Mutex<State>
   private let queue = PerNameQueue()
   package let meta: any MetaStore
+  package let layout: StoreLayout
   package let make: Maker
   private let changed: Watcher
   private let prepare: Preparation
@@ -83,12 +84,13 @@ package final class Directory<Entry: DirectoryEntry>: AnyDirectory {
 
   /// `changed` is not called for the entries in `stored`.
   init(
-    _ stored: [(document: Document, revision: Revision)], meta: any MetaStore,
+    _ stored: [(document: Document, revision: Revision)], meta: any MetaStore, layout: StoreLayout,
     isShared: Bool, make: @escaping Maker, changed: @escaping Watcher,
     prepare: @escaping Preparation = { $1(nil) }
   ) {
     self.isShared = isShared
     self.meta = meta
+    self.layout = layout
     self.make = make
     self.changed = changed
     self.prepare = prepare

@@ -7,7 +7,7 @@ enum BackupHandler {
   static func take(_ request: Request) throws(Problem) {
     let allowsCorruption = try request.query(["allow_corrupt"]).flag("allow_corrupt") ?? false
     guard let backups = request.loop.gateway.attachedBackups else {
-      throw Problem(.keptElsewhere, "The program that embeds this gateway provides no backups.")
+      throw Problem(.keptElsewhere, "This server provides no backups.")
     }
     BackupResponse(request, allowsCorruption: allowsCorruption).start(backups.source)
   }

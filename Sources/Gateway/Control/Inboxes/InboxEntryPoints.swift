@@ -1,7 +1,7 @@
 // Connects the receiver of webhooks, which is optimized, to the parser of its settings, which is not.
 
 extension Inbox {
-  /// - Throws: If the stored settings are from a later release.
+  /// - Throws: If the stored settings cannot be read.
   func verifier() throws(Problem) -> SenderVerifier { try verifier(compiledBy: compile) }
 }
 

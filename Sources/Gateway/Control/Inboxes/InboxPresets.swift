@@ -9,7 +9,7 @@ import Wire
 /// - `basic_user`: A token in a header is the user name of Basic authentication.
 ///
 /// Inboxes store only the name of their preset. A change to `delivery_id`, `event_type` or `split` can therefore make
-/// retries look new, and a new preset needs a gated feature.
+/// retries look new, and a node of the previous release cannot verify a new preset.
 enum InboxPresets {
   static let all: JSONObject = {
     guard let presets = try? JSONValue.parse(text).asObject else {

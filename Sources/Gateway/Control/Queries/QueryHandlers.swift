@@ -78,7 +78,7 @@ struct QueryHandlers {
     let (query, queries) = (try find(request), try request.queries())
     try requireStreams(of: query, request)
     guard var settings = StoredSettings(of: query) else {
-      throw JSONFields.badValue("", "The stored settings need a newer version.")
+      throw JSONFields.badValue("", "The stored settings are corrupt.")
     }
     if !rebuilds { settings = try patch.adjust(settings) }
     let newest =

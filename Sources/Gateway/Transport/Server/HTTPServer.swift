@@ -56,14 +56,13 @@ package final class HTTPServer: Sendable {
 
   private let listener: any Channel
   private let loops: [NIOLoopBound<LoopState>]
-  private let totals: TransportTotals
   package let certificates: TLSCertificates?
   private let logger: Logger
   /// The bound address, with the actual port.
   package let address: SocketAddress
 
   private init(
-    listener: any Channel, loops: [NIOLoopBound<LoopState>], totals: TransportTotals,
+    listener: any Channel, loops: [NIOLoopBound<LoopState>],
     certificates: TLSCertificates?, logger: Logger
   ) {
     guard let address = listener.localAddress else {
@@ -71,7 +70,6 @@ package final class HTTPServer: Sendable {
     }
     self.listener = listener
     self.loops = loops
-    self.totals = totals
     self.certificates = certificates
     self.logger = logger
     self.address = address
@@ -92,13 +90,13 @@ package final class HTTPServer: Sendable {
       rejectedBody: configuration.rejectedBody, render: configuration.render,
       accessLog: configuration.accessLog)
     let eventLoops = Array(group.makeIterator())
-    let totals = TransportTotals(loops: eventLoops.count)
+    let totals = TransportTotals()
     let limits = fittedToOpenFiles(configuration.limits, configuration.logger)
     var states: [NIOLoopBound<LoopState>] = []
-    for (index, eventLoop) in eventLoops.enumerated() {
+    for eventLoop in eventLoops {
       let state = try await eventLoop.submit {
         let state = LoopState(
-          eventLoop: eventLoop, index: index, totals: totals, limits: limits, hooks: hooks,
+          eventLoop: eventLoop, totals: totals, limits: limits, hooks: hooks,
           certificates: certificates, logger: configuration.logger,
           heldBodyBytesMax: max(limits.heldBodyBytesMax / eventLoops.count, limits.bodyBytesMax),
           heldAnswerBytesMax: limits.heldAnswerBytesMax / eventLoops.count,
@@ -111,7 +109,7 @@ package final class HTTPServer: Sendable {
     let byLoop = Dictionary(
       uniqueKeysWithValues: zip(eventLoops.map { ObjectIdentifier($0) }, states))
     let server = HTTPServer(
-      listener: try await bind(configuration, group, byLoop), loops: states, totals: totals,
+      listener: try await bind(configuration, group, byLoop), loops: states,
       certificates: certificates, logger: configuration.logger)
     if certificates != nil { server.watchCertificates() }
     return server
@@ -222,9 +220,6 @@ package final class HTTPServer: Sendable {
   }
 
   // MARK: Counters
-
-  /// The counters of all event loops, at most one tick old. Safe to read from any thread.
-  var recentCounters: TransportCounters { totals.counters }
 
   /// Returns the current counters, summed over all event loops.
   package func counters() async throws -> TransportCounters {

@@ -29,20 +29,9 @@ struct TransportHooks: Sendable {
   var accessLog: (@Sendable (AccessRecord) -> Void)?
 }
 
-/// The totals over all event loops: the number of open connections, and each loop's last published counters.
+/// The totals over all event loops.
 final class TransportTotals: Sendable {
   let connectionsOpen = Atomic<Int>(0)
-  private let published: Mutex<[TransportCounters]>
-
-  init(loops: Int) { published = Mutex(Array(repeating: TransportCounters(), count: loops)) }
-
-  func publish(_ counters: TransportCounters, loop: Int) {
-    published.withLock { $0[loop] = counters }
-  }
-
-  var counters: TransportCounters {
-    published.withLock { $0.reduce(into: TransportCounters()) { $0 += $1 } }
-  }
 }
 
 final class LoopState {
@@ -58,7 +47,6 @@ final class LoopState {
   lazy var http2Fields = HTTP2Fields()
   let http1HeaderCache = HeaderCache<HTTP1Head>()
   let http2HeaderCache = HeaderCache<HTTP2Head>()
-  private let index: Int
   private let totals: TransportTotals
   /// The open connections that were rejected for exceeding the connection limit.
   private(set) var rejectedOpen = 0
@@ -96,12 +84,11 @@ final class LoopState {
   let lastChunk = ByteBuffer(string: "0\r\n\r\n")
 
   init(
-    eventLoop: any EventLoop, index: Int, totals: TransportTotals, limits: TransportLimits,
+    eventLoop: any EventLoop, totals: TransportTotals, limits: TransportLimits,
     hooks: TransportHooks, certificates: TLSCertificates?, logger: Logger, heldBodyBytesMax: Int,
     heldAnswerBytesMax: Int, requestIDSeed: UInt64, handle: @escaping (any Exchange) -> Void
   ) {
     self.eventLoop = eventLoop
-    self.index = index
     self.totals = totals
     self.limits = limits
     self.hooks = hooks
@@ -255,7 +242,6 @@ final class LoopState {
   private func ticked() {
     dateText = DateText.text(secondsSince1970: DateText.now())
     dateLine = DateText.headerLine(dateText)
-    totals.publish(counters, loop: index)
     for entry in wheel.advance() { connections[entry.connection]?.due(stamp: entry.stamp) }
   }
 }

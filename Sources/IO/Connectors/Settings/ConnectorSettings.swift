@@ -124,7 +124,7 @@ extension ConnectorSettings {
     return .object(document)
   }
 
-  /// Returns nil if the document is corrupt or was written by a newer version.
+  /// Returns nil if the document is corrupt.
   package init?(_ document: JSONValue) {
     guard let type = document["type"]?.asString, let config = document["config"]?.asString,
       let schedule = document["schedule"]?.asString.flatMap({ Schedule($0) }),

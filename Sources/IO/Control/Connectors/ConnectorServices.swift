@@ -73,9 +73,7 @@ extension ConfigurationVault {
 }
 
 extension CatalogError {
-  static let unreadableSettings = failed(
-    "the connector's settings cannot be read: they are corrupt or were written by a newer version",
-    applied: .no)
+  static let unreadableSettings = failed("the connector's settings are corrupt", applied: .no)
 }
 
 /// Remembers configurations that programs renewed during a check or discover command, keyed by the client's original

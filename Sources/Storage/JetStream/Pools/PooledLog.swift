@@ -195,15 +195,6 @@ final class PooledLog: ShardMessages {
       })
   }
 
-  func purgeFrames(below sequence: UInt64, reply: @escaping LogCompletion<Void>) {
-    subject.purge(
-      below: sequence, bytesMax: context.options.fetchBytes,
-      reply: onLocalSuccess(else: reply) { [self] in
-        guard let continuation else { return reply(.success(())) }
-        continuation.purgeFrames(below: sequence, reply: reply)
-      })
-  }
-
   /// Old snapshots stay in the pool as long as the records before them, because they share the subject.
   func purge(frames: UInt64, snapshots: UInt64) {
     continuation?.purge(frames: frames, snapshots: snapshots)
