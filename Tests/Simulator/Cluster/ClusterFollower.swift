@@ -46,7 +46,13 @@ final class ClusterFollower: ClusterClient {
       serve: { process, loop, response in
         process.find(shard, on: loop) { found in
           guard let found else { return response(.failed(.lost("no such stream"))) }
-          process.engine.read(found, from: position, bytesMax: bytes, on: loop, reply: response)
+          process.engine.read(found, from: position, bytesMax: bytes, on: loop) { outcome in
+            // Otherwise a reader that compares its position with the tail would not read these records.
+            if case .frames(let chunk) = outcome {
+              precondition(found.tail >= chunk.end, "a node must know the tail of what it has read")
+            }
+            response(outcome)
+          }
         }
       },
       handle: { (outcome: Result<ReadOutcome, PeerError>) in

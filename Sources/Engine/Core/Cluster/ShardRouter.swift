@@ -82,7 +82,16 @@ package struct ShardRouter: Sendable {
       shard: shard, isIdempotent: true,
       here: { $0.read(from: from, bytesMax: bytesMax, on: executor, reply: $1) },
       there: { .read(from: from, bytesMax: bytesMax) },
-      read: { reader throws(PeerDecodingError) in try ReadOutcome(&reader) })
+      read: { reader throws(PeerDecodingError) in
+        let outcome = try ReadOutcome(&reader)
+        // This reader may start the node's feed at the chunk's end. The feed would then never report these records,
+        // and the other readers, which compare their positions with the tail, would wait for the next append.
+        if case .frames(let chunk) = outcome, case let tail = shard.tail, tail < chunk.end {
+          let unknown = chunk.part(from: max(tail, chunk.start), bytesMax: .max)
+          shard.advance(tail: chunk.end, addingBytes: unknown.byteCount)
+        }
+        return outcome
+      })
     send(call, on: executor) { result in
       switch result {
       case .success(let outcome): reply(outcome)
