@@ -38,6 +38,13 @@ package struct CatalogMigration: Sendable {
     let change = "from format \(migrations.from) to format \(StoreFormat.latest)"
     report("migrating the store \(change)")
     try await setFormat(migratingFrom: migrations.from)
+    try await convertEntries(migrations)
+    try await setFormat()
+    report("migrated the store \(change)")
+  }
+
+  /// Rewrites the entries that have an earlier form, verifies that none is left, and deletes the obsolete ones.
+  func convertEntries(_ migrations: Migrations) async throws(CatalogLoadError) {
     try await rewrite(try await findOutdated(migrations))
     guard try await findOutdated(migrations).isEmpty else { throw .store(.conflict(nil)) }
     for bucket in migrations.buckets {
@@ -45,8 +52,6 @@ package struct CatalogMigration: Sendable {
         try await delete(record.key, in: bucket)
       }
     }
-    try await setFormat()
-    report("migrated the store \(change)")
   }
 
   private typealias Rewrite = (entry: CatalogEntry, condition: MetaCondition)

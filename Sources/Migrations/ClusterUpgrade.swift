@@ -6,8 +6,8 @@ import Wire
 
 /// Exists on a node that started on a store of an earlier format. Thread-safe.
 ///
-/// Each node of the previous release that a new node sees is listed in the catalog until it returns with the new
-/// release. Stopping the last old node therefore does not end the possibility of a rollback.
+/// The catalog keeps the last heartbeat of every node that has ever served, and the upgrade waits for all of them.
+/// Stopping the last old node therefore does not end the possibility of a rollback.
 package final class ClusterUpgrade: Sendable {
   package enum FinishError: Error {
     /// These nodes still run the previous release.
@@ -24,7 +24,6 @@ package final class ClusterUpgrade: Sendable {
     var failure: String?
   }
 
-  private static let bucket = "upgrade"
   private static let pollInterval = Duration.milliseconds(100)
   private static let retryInterval = Duration.seconds(1)
   /// Longer than the time for which the heartbeat of a stopped node still counts.
@@ -79,7 +78,7 @@ package final class ClusterUpgrade: Sendable {
     state.withLock { $0.engine = engine }
     engine.attachments.value { Attachment() }.upgrade.withLock { $0 = self }
     Task {
-      while !engine.hasStopped, !state.withLock(\.isFinished) {
+      while !engine.hasStopped {
         if let node = nodeThatIsTooOld(engine) { return tooOld(node) }
         await migration.executor.pause(await step(engine))
       }
@@ -92,7 +91,13 @@ package final class ClusterUpgrade: Sendable {
     if let reason = engine.services.cluster?.refusal { throw .failed(reason) }
     let running = allowsRollback ? Self.oldNodes(in: engine.services.cluster?.lastView) : []
     guard running.isEmpty else { throw .nodesRunning(running.sorted()) }
-    do { try await updateList(to: []) } catch { throw .failed("\(error)") }
+    do {
+      for node in try lastSeenAsOld() {
+        try await migration.delete(node.text, in: NodePresence.bucket)
+      }
+    } catch {
+      throw .failed("\(error)")
+    }
     let deadline = engine.services.time.monotonic + Self.finishTimeout
     while !state.withLock(\.isFinished) {
       guard engine.services.time.monotonic < deadline else {
@@ -114,9 +119,17 @@ package final class ClusterUpgrade: Sendable {
   /// Returns the time until the next step.
   private func step(_ engine: Engine) async -> Duration {
     do {
-      try await advance(engine)
-      return Self.pollInterval
+      guard state.withLock(\.isFinished) else {
+        try await advance(engine)
+        return Self.pollInterval
+      }
+      // An old node that was paused during the migration can still write for a moment after it resumes.
+      if converting.takeHasSeenOldForm() {
+        try await migration.convertEntries(converting.migrations)
+      }
+      return Self.retryInterval
     } catch {
+      converting.noteOldForm()
       let isNew = state.withLock { exchange(&$0.failure, with: "\(error)") } != "\(error)"
       if isNew, !engine.hasStopped { report("the upgrade of the store will be retried: \(error)") }
       return Self.retryInterval
@@ -132,16 +145,14 @@ package final class ClusterUpgrade: Sendable {
         view.nodes.allSatisfy({ isAdmitted || $0.format >= PreviousRelease.format })
       else { return }
       let present = Set(view.nodes.map(\.id))
-      let waiting = try listed().subtracting(present).union(Self.oldNodes(in: view))
-      try await updateList(to: waiting)
+      let waiting = try lastSeenAsOld().subtracting(present).union(Self.oldNodes(in: view))
       note(waitingFor: waiting.sorted())
-      // The version of a node that serves outside the view is unknown.
+      // A node that serves outside the view may be about to write its next heartbeat as an old node.
       guard waiting.isEmpty,
         present.isSuperset(of: cluster.presence?.recentlyServing(at: now) ?? [])
       else { return isAdmitted ? () : try await admit(engine) }
     }
     try await migration.run()
-    try await updateList(to: [])
     state.withLock { $0.isFinished = true }
     engine.reapplyView()
   }
@@ -160,17 +171,13 @@ package final class ClusterUpgrade: Sendable {
     report("the store keeps format \(from) until these nodes are upgraded: \(names)")
   }
 
-  private func listed() throws(CatalogLoadError) -> Set<NodeID> {
-    Set(try migration.list(Self.bucket).map { NodeID($0.key) })
-  }
-
-  private func updateList(to nodes: Set<NodeID>) async throws(CatalogLoadError) {
-    let listed = try listed()
-    for node in nodes.subtracting(listed) {
-      try await migration.put(
-        CatalogEntry(bucket: Self.bucket, key: node.text, value: Array("1".utf8)))
+  /// The nodes whose last heartbeat does not have the latest format.
+  private func lastSeenAsOld() throws(CatalogLoadError) -> Set<NodeID> {
+    let old = try migration.list(NodePresence.bucket).filter { heartbeat in
+      let document = try? heartbeat.value.withUnsafeBytes { try JSONValue.parse($0) }
+      return document?["format"]?.asInteger ?? 0 < StoreFormat.latest
     }
-    for node in listed.subtracting(nodes) { try await migration.delete(node.text, in: Self.bucket) }
+    return Set(old.map { NodeID($0.key) })
   }
 }
 
@@ -182,6 +189,12 @@ extension Engine {
   /// Nil unless this is a node that started on a store of an earlier format.
   package var upgrade: ClusterUpgrade? {
     attachments.value { Attachment() }.upgrade.withLock { $0 }
+  }
+
+  /// The running nodes that cannot serve, because the store was migrated while they were unreachable.
+  package var outdatedNodes: [NodeID] {
+    let format = storeFormat
+    return (services.cluster?.lastView?.nodes ?? []).filter { $0.format < format }.map(\.id)
   }
 
   /// The version of the store's format.

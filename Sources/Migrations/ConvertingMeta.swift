@@ -6,7 +6,8 @@ import Wire
 /// Only reads are converted. The previous release must be able to read the entries that this one writes.
 final class ConvertingMeta: MetaStore, PurgingMetaStore {
   private let base: any MetaStore
-  private let migrations: Migrations
+  let migrations: Migrations
+  private let hasSeenOldForm = Atomic(false)
   private let watchers = Mutex<[String: @Sendable (MetaChange) -> Void]>([:])
 
   init(_ base: any MetaStore, _ migrations: Migrations) {
@@ -14,9 +15,15 @@ final class ConvertingMeta: MetaStore, PurgingMetaStore {
     self.migrations = migrations
   }
 
+  func noteOldForm() { hasSeenOldForm.store(true, ordering: .relaxed) }
+
+  /// Returns whether another node has written an entry in an earlier form since the last call.
+  func takeHasSeenOldForm() -> Bool { hasSeenOldForm.exchange(false, ordering: .relaxed) }
+
   /// Reports a change that the upgrade has made in the underlying store, as if another node had made it.
-  func announce(_ record: MetaRecord, in bucket: String) {
-    let record = migrations.converted(record, in: bucket)
+  func announce(_ stored: MetaRecord, in bucket: String) {
+    let record = migrations.converted(stored, in: bucket)
+    if record != stored || migrations.isObsolete(stored, in: bucket) { noteOldForm() }
     let watcher = watchers.withLock { $0[bucket] }
     watcher?(MetaChange(key: record.key, value: record.value, revision: record.revision))
   }

@@ -121,15 +121,15 @@ struct ClusterFinishUpgrade: ParsableCommand {
     abstract: "Finish an upgrade without the old nodes that were removed.",
     discussion: """
       A cluster migrates its store when its last node is upgraded. Run this command only if an old \
-      node will not return. The cluster cannot be rolled back afterwards. The command fails while \
-      an old node is running.
+      node will not return, and send it to an upgraded node. The cluster cannot be rolled back \
+      afterwards. The command fails while an old node is running.
       """)
 
   @OptionGroup var options: ClusterClientOptions
 
   func run() throws {
     try ClusterClient(options, isOperation: true).perform("finish-upgrade")
-    Console.output("The store has the latest format.\n")
+    Console.output("The upgrade is finished, and the store has the latest format.\n")
   }
 }
 

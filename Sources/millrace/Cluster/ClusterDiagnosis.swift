@@ -222,7 +222,8 @@ struct ClusterDiagnosis {
     let waiting = format["waiting_for"]?.asTexts ?? []
     guard !waiting.isEmpty else { return " The store has format \(version)." }
     return "\nUpgrade in progress: the store keeps format \(version), and a rollback is possible, "
-      + "until these nodes are upgraded: \(waiting.joined(separator: ", "))."
+      + "until these nodes are upgraded: \(waiting.joined(separator: ", ")). If one of them was "
+      + "removed, see `millrace cluster finish-upgrade --help`."
   }
 
   /// A line that starts with a newline, or nothing for a single server.

@@ -1,13 +1,16 @@
 """Nodes of the last release and of this one work together until the store is migrated. See `make upgrade-test`."""
 
+import base64
 import contextlib
 import copy
 import json
+import signal
 import subprocess
 
 from asking import get, is_served, is_whole, millrace, nodes, until
 from pooled import SMALL_POOLS, ModelStream, NodeClient, new_cluster, pooled_shards, restart, send
 from shared_resources import Inboxes, Sinks, Subscriptions, Views
+from snapshots import Line
 from support.cli import Cli
 from support.durable import JSON, NEXT, Durable, producer
 from support.earlier_release import BEFORE, needs_earlier_release
@@ -334,12 +337,48 @@ def test_a_cluster_with_an_older_node_is_upgraded_only_with_all_nodes_stopped():
         stream.append(first)
         assert [node.stop(PATIENCE) for node in cluster.nodes] == [0] * 3
 
-        first.binary = BINARY
+        for node in cluster.nodes:
+            node.binary = BINARY
         restart(cluster, first)
-        wait_for_format([first], MIGRATED)
+        wait_for_format([first], waiting_for("n2", "n3"))
+        stream.append(first)
+        restart(cluster, second, third)
+        wait_for_format(cluster.nodes, MIGRATED)
+        assert second.stop(PATIENCE) == 0
         assert REFUSAL in failed_start(second, BEFORE)
         stream.append(first)
         stream.check(first)
+
+
+def test_an_old_node_that_was_paused_during_the_migration_is_reported_and_harms_nothing():
+    with mixed_cluster() as cluster:
+        first, second, old = cluster.nodes
+        stream = ModelStream(old, "events")
+        stream.append(old)
+        old.process.send_signal(signal.SIGSTOP)
+        until(lambda: upgrade_warnings(first), "the paused node has left the view")
+        assert send(first, "POST", FINISH)["format"] == MIGRATED
+        old.process.send_signal(signal.SIGCONT)
+        until(lambda: any(item["severity"] == "critical" for item in upgrade_warnings(first)), "the node is reported")
+        status = millrace(first, "status")
+        assert status.returncode == 1 and "n3 cannot serve until it is upgraded" in status.stdout, status
+        until(lambda: not old.is_ready, "the old node stops serving")
+        stream.append(second)
+        stream.check(first)
+
+        # The old node could write such an entry just after it had resumed.
+        send(first, "PUT", "/v1/subscriptions/late", {"stream": "events", "where": "true"})
+        with Line(cluster.servers[0]) as line:
+            def stored():
+                subject = json.dumps({"last_by_subj": "millrace.demo.meta.subscriptions.late"}).encode()
+                message = json.loads(line.ask("$JS.API.STREAM.MSG.GET.millrace_demo_meta", subject))["message"]
+                return json.loads(base64.b64decode(message["data"]))
+
+            real = stored()
+            decoys = {"stream_incarnation": "0", "state": "paused"}
+            late = json.dumps(real | decoys | {"gated": {name: real[name] for name in decoys}}).encode()
+            assert "error" not in json.loads(line.ask("millrace.demo.meta.subscriptions.late", late))
+            until(lambda: stored() == real, "the entry is converted")
 
 
 def test_a_single_server_is_migrated_and_then_refused_by_the_last_release(fresh, tmp_path):

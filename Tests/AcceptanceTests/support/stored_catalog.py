@@ -60,10 +60,11 @@ def assert_migrated(entries: Entries) -> None:
 
 
 def file_digests(data: pathlib.Path) -> dict[str, str]:
-    """Returns a digest of each file. Omits the lock and SQLite's shared memory, which even a reader writes to."""
+    """Returns a digest of each file. Omits the lock, and SQLite's shared memory and empty log, which readers create."""
     digests = {}
     for path in files_under(data):
-        if path.name != "lock" and not path.name.endswith("-shm"):
+        is_empty_log = path.name.endswith("-wal") and path.stat().st_size == 0
+        if path.name != "lock" and not path.name.endswith("-shm") and not is_empty_log:
             with path.open("rb") as file:
                 digests[str(path.relative_to(data))] = hashlib.file_digest(file, "sha1").hexdigest()
     return digests

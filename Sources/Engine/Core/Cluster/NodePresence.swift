@@ -19,7 +19,7 @@ package struct NodeIdentity: Sendable, Equatable {
 /// different cluster key or cannot reach that node. A node that already serves continues; the quorum rule handles
 /// partitions.
 package final class NodePresence: Sendable {
-  static let bucket = "presence"
+  package static let bucket = "presence"
   private static let heartbeatSeconds = 3
   /// How long a heartbeat counts: long enough for a slow store, and shorter than an isolated node waits at startup.
   private static let heartbeatTimeout = Duration.seconds(8)
@@ -131,7 +131,7 @@ package final class NodePresence: Sendable {
     guard isDue else { return }
     let document: JSONValue = [
       "epoch": .string(epoch.description), "gossip": .string(identity.gossip),
-      "key": .string(identity.keyMark),
+      "key": .string(identity.keyMark), "format": .int(StoreFormat.latest),
     ]
     engine.meta.put(
       Self.bucket, node.text, Array(document.text().utf8), if: .always, on: engine.lanes[0]

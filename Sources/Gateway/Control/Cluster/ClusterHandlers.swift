@@ -26,6 +26,7 @@ enum ClusterHandlers {
     let catchingUp = (request.engine.logServers?.catchingUp ?? [:]).sorted { $0.key < $1.key }
     let warnings =
       request.engine.warnings + (pools?.warnings ?? [])
+      + request.engine.outdatedNodes.map(ServerHealth.describeOutdated)
       + catchingUp.map { ServerHealth.describeCatchingUp($0.key, logs: $0.value) }
     let remarks =
       request.engine.rehearsalNotices + request.engine.remarks + [pools?.refusal].compactMap { $0 }

@@ -158,8 +158,18 @@ struct ServerHealth {
     }
   }
 
-  /// An upgrade that still has running nodes to replace is no problem.
+  static func describeOutdated(_ node: NodeID) -> String {
+    "node \(node) cannot serve until it is upgraded, because the store has been migrated"
+  }
+
   private mutating func checkUpgrade() {
+    for node in engine.outdatedNodes {
+      add(
+        .upgradeUnfinished, .critical, HealthProblem.sentence(Self.describeOutdated(node)),
+        next: "Restart the node with the new version.", on: .init(kind: .node, name: node.text),
+        isShared: true)
+    }
+    // An upgrade that still has running nodes to replace is no problem.
     let waiting = engine.upgrade?.waitingFor ?? []
     guard Set(waiting).isDisjoint(with: report.view?.nodes ?? []) else { return }
     for node in waiting {
