@@ -11,20 +11,21 @@ package struct Instant: Comparable, Hashable, Sendable {
     left.nanoseconds < right.nanoseconds
   }
 
-  package static func + (instant: Instant, duration: Duration) -> Instant {
+  // The operators are public because fuzz/ needs them, and `@testable` does not expose package operators.
+  public static func + (instant: Instant, duration: Duration) -> Instant {
     Instant(nanoseconds: instant.nanoseconds + duration.nanoseconds)
   }
 
-  package static func - (instant: Instant, duration: Duration) -> Instant {
+  public static func - (instant: Instant, duration: Duration) -> Instant {
     Instant(nanoseconds: instant.nanoseconds - duration.nanoseconds)
   }
 
-  package static func += (instant: inout Instant, duration: Duration) {
+  public static func += (instant: inout Instant, duration: Duration) {
     instant = instant + duration
   }
 
   /// Returns the time from `right` to `left`, which is negative if `left` is earlier.
-  package static func - (left: Instant, right: Instant) -> Duration {
+  public static func - (left: Instant, right: Instant) -> Duration {
     .nanoseconds(left.nanoseconds - right.nanoseconds)
   }
 }

@@ -1,6 +1,7 @@
 // Fuzzes the membership codec and envelopes with forged and authenticated packets.
-import Membership
 import NIOCore
+
+@testable import Membership
 
 /// The first byte selects how the rest is used: 0 as a body, 1 as an unencrypted packet, 2 as an encrypted packet, 3 as
 /// a body to checksum, and 4 as a body to encrypt. Packets are tried as datagrams and as stream frames.
