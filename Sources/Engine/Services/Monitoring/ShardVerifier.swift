@@ -63,7 +63,7 @@ struct ShardVerifier: Sendable {
   }
 
   /// Calls a function at most once.
-  private final class Completion: Sendable {
+  fileprivate final class Completion: Sendable {
     private let action: Mutex<(@Sendable () -> Void)?>
 
     init(_ action: @escaping @Sendable () -> Void) { self.action = Mutex(action) }
@@ -71,5 +71,25 @@ struct ShardVerifier: Sendable {
     var isFinished: Bool { action.withLock { $0 == nil } }
 
     func finish() { action.withLock { $0.take() }?() }
+  }
+}
+
+extension Engine {
+  /// Replies on any thread with whether a cluster's shard has no log, so that it is empty and open. Does not open the
+  /// shard, and replies false if that is unknown after `time`.
+  package func isUnused(
+    _ shard: Shard, within time: Duration, reply: @escaping @Sendable (Bool) -> Void
+  ) {
+    guard shard.tail == .zero else { return reply(false) }
+    let isUnused = Atomic(false)
+    let completion = ShardVerifier.Completion { reply(isUnused.load(ordering: .acquiring)) }
+    let timer = shard.executor.schedule(after: time) { completion.finish() }
+    shard.executor.execute { [log = services.log] in
+      log.hasLog(shard.id) { hasLog in
+        isUnused.store(hasLog == false, ordering: .releasing)
+        timer.cancel()
+        completion.finish()
+      }
+    }
   }
 }

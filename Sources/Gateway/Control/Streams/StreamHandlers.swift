@@ -60,6 +60,11 @@ enum StreamHandlers {
     guard request.engine.isClustered,
       let unknown = stream.shards.first(where: { $0.finalTail == nil })
     else { return }
+    // Asking the owner would create a log in NATS for a shard that has none.
+    let isUnused = await request.wait {
+      request.engine.isUnused(unknown, within: .milliseconds(500), reply: $0)
+    }
+    guard !isUnused else { return }
     try? await request.refreshShards([unknown], within: .seconds(2))
     guard unknown.finalTail != nil, !stream.isClosed else { return }
     try? await request.refreshShards(stream.shards, within: .seconds(2))
