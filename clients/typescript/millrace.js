@@ -1532,6 +1532,9 @@ export class Consumer {
 
 // MARK: Live views
 
+/** How long a view stays `live` while it replaces a connection that the server has ended. */
+const RENEWAL_MS = 2000;
+
 /**
  * The state of a live view. A snapshot never changes, and `rows` stays the same object until a row changes.
  *
@@ -1559,7 +1562,7 @@ export class LiveView {
   #isLoaded = false;
   #haveRowsChanged = false;
   /**
-   * The last event ID, and the ticket that it is bound to.
+   * The last event ID, and the ticket that it was received with.
    * @type {{id: string, ticket: string} | undefined}
    */
   #position;
@@ -1568,6 +1571,11 @@ export class LiveView {
    * @type {{message: string, error?: Error, isFinal?: boolean} | undefined}
    */
   #interruption;
+  /**
+   * The timer until which an interruption without an error is not published.
+   * @type {ReturnType<typeof setTimeout> | undefined}
+   */
+  #renewal;
   /**
    * Why the server does not update the view.
    * @type {string | undefined}
@@ -1622,6 +1630,7 @@ export class LiveView {
         if (this.#subscribers.size || !this.#running) return;
         this.#running.abort();
         this.#running = undefined;
+        this.#endRenewal();
         // Another user may have signed in before the next subscription.
         if (!this.#path) this.#discardTicketAndRows();
         this.#interrupt({ message: "The view has no subscribers." });
@@ -1646,25 +1655,52 @@ export class LiveView {
     });
     while (!signal.aborted) {
       let error;
-      let isFinal = false;
+      let [isFinal, isRenewal] = [false, false];
       try {
         error = await this.#receive(signal);
         isFinal = error instanceof NotFound || (error instanceof Problem && error.status === 422);
+        isRenewal = !isFinal && this.#isLoaded && !this.#interruption;
+        if (error instanceof Unauthenticated) this.#transport.discardCredential();
       } catch (/** @type {any} */ cause) {
+        // The position of a ticket with a condition is invalid for a ticket without one.
+        if (cause?.code === "bad_cursor" && this.#position) {
+          this.#position = undefined;
+          continue;
+        }
         error = cause;
         if (cause?.cause instanceof InvalidTicket && cause.cause.isRefusal) this.#discardTicketAndRows();
         isFinal = !isTemporary(cause) && !(cause instanceof Unauthenticated && this.#transport.canRenew);
       }
       if (!error || signal.aborted) continue;
-      this.#interrupt({ message: error.message, error, isFinal });
+      this.#interrupt(isRenewal ? { message: error.message } : { message: error.message, error, isFinal });
       if (isFinal) {
         this.#transport.warn(`A live view has failed: ${error.message}`);
         break;
       }
-      this.#transport.reportRetry(error);
+      this.#endRenewal();
+      if (isRenewal) this.#renewal = setTimeout(() => this.#endRenewal(), RENEWAL_MS);
+      else this.#transport.reportRetry(error);
       await sleep(backoffMs(this.#failures++, error, 5000), [signal]).catch(ignore);
     }
     unlink();
+  }
+
+  #endRenewal() {
+    clearTimeout(this.#renewal);
+    this.#renewal = undefined;
+    this.#publish();
+  }
+
+  /**
+   * Returns the event ID from which `ticket` can resume, if there is one.
+   * @param {string} ticket
+   */
+  #lastEventId(ticket) {
+    const position = this.#position;
+    if (!position || position.ticket === ticket) return position?.id;
+    // The part after the dot is valid only with the old ticket. The server sends a snapshot if the new ticket's
+    // condition selects other rows, but it cannot detect that the position belongs to another path.
+    return new URL(position.ticket).pathname === new URL(ticket).pathname ? position.id.split(".")[0] : undefined;
   }
 
   /**
@@ -1678,10 +1714,8 @@ export class LiveView {
       path: this.#path, signal, isLive: true, retryForMs: 0,
       onDelay: () => this.#interrupt(this.#interruption ?? { message: "The tab is hidden, or no connection is free." }),
       query: credential => {
-        // A new ticket can select other rows, so it starts with a new snapshot.
         ticket = this.#path ? "" : credential;
-        const lastEventId = this.#position?.ticket === ticket ? this.#position.id : undefined;
-        return { ...this.#filter, live: "sse", lastEventId };
+        return { ...this.#filter, live: "sse", lastEventId: this.#lastEventId(ticket) };
       },
     });
     /**
@@ -1754,7 +1788,7 @@ export class LiveView {
     this.#isPublishing = true;
     setTimeout(() => {
       const [previous, error] = [this.#snapshot, this.#interruption?.error];
-      const message = this.#interruption?.message ?? this.#stoppedBecause;
+      const message = (this.#renewal && !error ? undefined : this.#interruption?.message) ?? this.#stoppedBecause;
       const status = this.#interruption?.isFinal ? "failed" : !this.#isLoaded ? "loading" : message ? "stale" : "live";
       const rows = this.#haveRowsChanged ? new Map(this.#rows) : previous.rows;
       this.#isPublishing = this.#haveRowsChanged = false;

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { once } from "node:events";
-import { createServer } from "node:http";
+import { createServer, get } from "node:http";
 import { connect, createServer as createTcpServer } from "node:net";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
@@ -16,6 +16,7 @@ assert.ok(url && token, "Run this file with `make test-one TEST=test_the_javascr
 const SCALE = MILLRACE_LONG ? 10 : 1;
 const admin = new Client(url, { token });
 const quiet = { onWarning() {} };
+const EXPIRED = JSON.stringify({ status: 401, code: "unauthenticated", detail: "The ticket has expired." });
 process.on("warning", warning => assert.notEqual(warning.name, "MaxListenersExceededWarning"));
 
 /** Returns a seeded function that yields integers below its argument. */
@@ -73,6 +74,37 @@ function startProxy(t, drops) {
     for (const socket of [client, server]) socket.on("error", close).on("close", close).unref();
     client.pipe(server).on("data", bytes => (drops(bytes) ? close() : client.write(bytes)));
   }));
+}
+
+/**
+ * Starts a proxy whose `expire(last)` ends the open responses, event streams with the text `last`, and rejects the
+ * tickets that it has seen so far. `snapshots` counts the snapshots that it has forwarded.
+ */
+async function startExpiringProxy(t) {
+  const [seen, expired, open] = [new Set(), new Set(), new Set()];
+  const reject = response => response.writeHead(401, { "content-type": "application/problem+json" }).end(EXPIRED);
+  const proxy = { snapshots: 0, open };
+  proxy.url = await listen(t, createServer((request, response) => {
+    const ticket = new URL(request.url, url).searchParams.get("ticket");
+    if (expired.has(ticket)) return reject(response);
+    seen.add(ticket);
+    const upstream = get(url + request.url, result => {
+      response.writeHead(result.statusCode, { "content-type": result.headers["content-type"] });
+      result.on("error", () => {}).on("end", () => response.end()).on("data", bytes => {
+        if (bytes.includes("event: snapshot")) proxy.snapshots++;
+        if (!response.writableEnded) response.write(bytes);
+      });
+    }).on("error", () => {});
+    const end = last => [upstream.destroy(), response.headersSent ? response.end(last) : reject(response)];
+    open.add(end);
+    response.on("close", () => [open.delete(end), upstream.destroy()]);
+  }));
+  proxy.expire = last => {
+    for (const ticket of seen) expired.add(ticket);
+    for (const end of open) end(last);
+    open.clear();
+  };
+  return proxy;
 }
 
 test("random values with large numbers survive JSON and the server exactly", async () => {
@@ -223,6 +255,57 @@ test("a live view has only the rows that its ticket and its own filter permit", 
   await Promise.all([put("a", "o'hara", 3), put("b", "bob", 5), put("c", "bob", 0)]);
   await eventually(() => assert.deepEqual(rows(), [{ a: { n: 3 } }, { a: { n: 3 }, b: { n: 5 } }]));
   await assert.rejects(admin.createTicket({ view }, { where: "user = :id", params: { id: undefined } }), /no value/);
+});
+
+test("live readers renew an expired ticket and resume without a warning or a change of status", async t => {
+  const [proxy, [stream, view], stop] = [await startExpiringProxy(t), await newView(), new AbortController()];
+  t.after(() => stop.abort());
+  const noticed = [];
+  const options = { signal: stop.signal, onWarning: text => noticed.push(text) };
+  const tickets = (target, settings) => () => admin.createTicket(target, { ...settings, publicUrl: proxy.url });
+  const put = n => admin.append(stream, { user: "ada", n }, { key: "a" });
+  await put(0);
+  const copies = [tickets({ view }), tickets({ view, key: "a" }), tickets({ view }, { where: "user = 'ada'" })]
+    .map(ticket => liveView(ticket, options));
+  const records = collect(follow(tickets({ stream }, { session: true }), { ...options, from: "earliest" }), 5);
+  const reach = n => eventually(() => {
+    assert.deepEqual([proxy.open.size, ...copies.map(copy => copy.getSnapshot().rows.get("a")?.n)], [4, n, n, n]);
+  });
+  for (const copy of copies) t.after(copy.subscribe(({ status, message }) => {
+    if (message && !stop.signal.aborted) noticed.push(`${status}: ${message}`);
+  }));
+  await reach(0);
+  const stopping = JSON.stringify({ status: 503, code: "stopping", retryable: true });
+  const endings = [`event: problem\ndata: ${EXPIRED}\n\n`, `event: problem\ndata: ${stopping}\n\n`, ""];
+  for (const [index, last] of endings.entries()) {
+    proxy.expire(last);
+    await put(index + 1);
+    await reach(index + 1);
+  }
+  // The server resumes a ticket with a condition only if its rows did not change while it was disconnected.
+  assert.ok(proxy.snapshots <= copies.length + endings.length, `${proxy.snapshots} snapshots`);
+  await put(4);
+  assert.deepEqual([(await records).map(record => record.value.n), noticed], [[0, 1, 2, 3, 4], []]);
+});
+
+test("a live view reloads its rows only if its next ticket permits other rows", async t => {
+  const [proxy, [stream, view]] = [await startExpiringProxy(t), await newView()];
+  for (const key of ["ada", "bob"]) await admin.append(stream, { user: key }, { key });
+  let next;
+  const copy = liveView(() => admin.createTicket({ view, ...next.key }, { ...next.where, publicUrl: proxy.url }));
+  const [only, row] = [user => ({ where: { where: `user = '${user}'` } }), key => ({ key: { key } })];
+  for (const [ticket, keys, snapshots] of [
+    [only("ada"), ["ada"], 1], [only("ada"), ["ada"], 1], [only("bob"), ["bob"], 2], [{}, ["ada", "bob"], 3],
+    [only("ada"), ["ada"], 4], [row("bob"), ["bob"], 5], [row("ada"), ["ada"], 6],
+  ]) {
+    next = ticket;
+    proxy.expire("");
+    t.after(copy.subscribe(() => {}));
+    await eventually(() => {
+      const shown = [...copy.getSnapshot().rows.keys()].sort();
+      assert.deepEqual([shown, proxy.snapshots, proxy.open.size], [keys, snapshots, 1]);
+    });
+  }
 });
 
 test("a live view drops its rows when its user signs out, and shows those of the next user", async t => {
