@@ -129,11 +129,11 @@ export class RawNumber {
  * @property {number} [batchBytes] The maximum size of a request with several records. The default is 1 MiB.
  * @property {number} [lingerMs] How long a batch waits for more records. The default is 5.
  * @property {number} [bufferBytes] `append` waits while more than this is buffered. The default is 32 MiB.
- * @property {number} [giveUpAfterMs] How long after `append` a record is still retried. The default is two minutes.
+ * @property {number} [giveUpAfterMs] How long after `append` a record is still retried. By default there is no limit.
  * @property {(error: MillraceError, record: NewRecord) => void} [onError] Called for each record that fails.
  * @property {AbortSignal} [signal] Closes the producer at once, and fails its buffered records.
  */
-/** @typedef {{text: string, bytes: number, acceptedAt: number, result: Deferred}} BufferedRecord */
+/** @typedef {{text: string, bytes: number, acceptedAt: number, result: Deferred, isWatched: boolean}} BufferedRecord */
 /** Appends records in batches, each exactly once and in order. Create it with `Client.producer`. */
 export class Producer {
     /**
@@ -145,7 +145,8 @@ export class Producer {
     constructor(transport: Transport, stream: string, options: ProducerOptions, onClose: () => void);
     /**
      * Adds a record to the buffer, and waits while the buffer is full. To wait until the record is durable, also await
-     * `stored`, whose result describes the record's whole batch.
+     * `stored`, whose result describes the record's whole batch. If earlier records have failed, and the application has
+     * neither set `onError` nor accessed their `stored`, throws the code `records_lost` instead of adding the record.
      * @param {unknown} value
      * @param {RecordOptions} options
      * @returns {Promise<{stored: Promise<Appended>}>}
@@ -558,6 +559,10 @@ export type RequestPlan = {
      */
     retryForMs?: number | undefined;
     /**
+     * How long after an attempt with an unknown outcome a retry is still safe.
+     */
+    deduplicatedForMs?: number | undefined;
+    /**
      * Whether the request counts towards `liveConnections`.
      */
     isLive?: boolean | undefined;
@@ -616,7 +621,7 @@ export type ProducerOptions = {
      */
     bufferBytes?: number | undefined;
     /**
-     * How long after `append` a record is still retried. The default is two minutes.
+     * How long after `append` a record is still retried. By default there is no limit.
      */
     giveUpAfterMs?: number | undefined;
     /**
@@ -633,6 +638,7 @@ export type BufferedRecord = {
     bytes: number;
     acceptedAt: number;
     result: Deferred;
+    isWatched: boolean;
 };
 export type ReadOptions = {
     /**
@@ -833,6 +839,7 @@ export type TicketTarget = {
  * @property {number} [waitMs] The duration of a long poll.
  * @property {number} [timeoutMs]
  * @property {number} [retryForMs] Set by background work, which also retries a failing credential function.
+ * @property {number} [deduplicatedForMs] How long after an attempt with an unknown outcome a retry is still safe.
  * @property {boolean} [isLive] Whether the request counts towards `liveConnections`.
  * @property {() => void} [onDelay] See `ConnectionPool.acquire`.
  */

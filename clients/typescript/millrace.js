@@ -586,6 +586,7 @@ function checkedServerUrl(text) {
  * @property {number} [waitMs] The duration of a long poll.
  * @property {number} [timeoutMs]
  * @property {number} [retryForMs] Set by background work, which also retries a failing credential function.
+ * @property {number} [deduplicatedForMs] How long after an attempt with an unknown outcome a retry is still safe.
  * @property {boolean} [isLive] Whether the request counts towards `liveConnections`.
  * @property {() => void} [onDelay] See `ConnectionPool.acquire`.
  */
@@ -682,8 +683,15 @@ class Transport {
     const signals = [plan.signal, this.closing.signal];
     const deadline = now() + (plan.retryForMs ?? this.retryForMs);
     let [isUncertain, isRenewed] = [false, false];
+    let safeUntil = Infinity;
     for (let failures = 0; ; failures++) {
       for (const signal of signals) signal?.throwIfAborted();
+      const attemptedAt = Date.now(); // Only the wall clock advances while a device sleeps.
+      if (attemptedAt > safeUntil) {
+        const message = `The request to ${plan.path} was not confirmed within ${plan.deduplicatedForMs} ms, and a ` +
+          "later retry could create duplicates. Check whether the records are in the stream.";
+        throw new Unreachable("unreachable", message, { applied: "maybe" });
+      }
       const server = this.#current;
       const credential = (this.#credential ??= this.#fetchCredential());
       try {
@@ -697,6 +705,7 @@ class Transport {
         for (const signal of signals) signal?.throwIfAborted();
         if (!(error instanceof MillraceError)) throw error;
         isUncertain ||= error.applied !== "no" && (plan.method ?? "GET") !== "GET";
+        if (isUncertain) safeUntil = Math.min(safeUntil, attemptedAt + (plan.deduplicatedForMs ?? Infinity));
         if (error.applied !== "yes") error.applied = isUncertain ? "maybe" : "no";
         isRenewed = status === 401 && this.canRenew && !isRenewed;
         if (isRenewed) continue;
@@ -816,6 +825,8 @@ function post(path, body) {
  */
 
 const RECORDS_TYPE = { "Content-Type": "application/vnd.millrace.records+json" };
+/** The server remembers an idle producer for a day, and an idempotency key for at least ten minutes. */
+const DEDUPLICATED_FOR_MS = { producer: 23 * UNITS_MS.h, key: 9 * UNITS_MS.m };
 /** The approximate memory overhead of a buffered record. */
 const RECORD_OVERHEAD_BYTES = 400;
 /** The error codes for which a part of the batch can still succeed. */
@@ -842,11 +853,11 @@ const envelope = records => `{"records":[${records.join(",")}]}`;
  * @property {number} [batchBytes] The maximum size of a request with several records. The default is 1 MiB.
  * @property {number} [lingerMs] How long a batch waits for more records. The default is 5.
  * @property {number} [bufferBytes] `append` waits while more than this is buffered. The default is 32 MiB.
- * @property {number} [giveUpAfterMs] How long after `append` a record is still retried. The default is two minutes.
+ * @property {number} [giveUpAfterMs] How long after `append` a record is still retried. By default there is no limit.
  * @property {(error: MillraceError, record: NewRecord) => void} [onError] Called for each record that fails.
  * @property {AbortSignal} [signal] Closes the producer at once, and fails its buffered records.
  */
-/** @typedef {{text: string, bytes: number, acceptedAt: number, result: Deferred}} BufferedRecord */
+/** @typedef {{text: string, bytes: number, acceptedAt: number, result: Deferred, isWatched: boolean}} BufferedRecord */
 
 /** Appends records in batches, each exactly once and in order. Create it with `Client.producer`. */
 export class Producer {
@@ -864,6 +875,11 @@ export class Producer {
    * @type {MillraceError | undefined}
    */
   #failure;
+  /**
+   * The failed records that the next append reports, unless the application has asked for their results.
+   * @type {{record: BufferedRecord, error: MillraceError}[]}
+   */
+  #lost = [];
   #isSending = false;
   #isClosed = false;
   #changed = new Condition();
@@ -881,7 +897,7 @@ export class Producer {
    */
   constructor(transport, stream, options, onClose) {
     const {
-      batchRecords = 1000, batchBytes = 1 << 20, lingerMs = 5, bufferBytes = 32 << 20, giveUpAfterMs = 120_000,
+      batchRecords = 1000, batchBytes = 1 << 20, lingerMs = 5, bufferBytes = 32 << 20, giveUpAfterMs = Infinity,
       onError, signal, ...unknown
     } = options;
     rejectUnknown(unknown);
@@ -898,27 +914,38 @@ export class Producer {
 
   /**
    * Adds a record to the buffer, and waits while the buffer is full. To wait until the record is durable, also await
-   * `stored`, whose result describes the record's whole batch.
+   * `stored`, whose result describes the record's whole batch. If earlier records have failed, and the application has
+   * neither set `onError` nor accessed their `stored`, throws the code `records_lost` instead of adding the record.
    * @param {unknown} value
    * @param {RecordOptions} options
    * @returns {Promise<{stored: Promise<Appended>}>}
    */
   async append(value, options = {}) {
     if (this.#isClosed) throw closedError("producer");
+    const lost = this.#lost.splice(0).filter(({ record }) => !record.isWatched);
+    if (lost.length) {
+      const message = `This record was not appended, because ${lost.length} earlier record(s) failed.`;
+      throw new MillraceError("records_lost", `${message} ${lost[0].error.message}`, { cause: lost[0].error });
+    }
     const { bufferBytes } = this.#options;
     if (this.#bufferedBytes > 2 * bufferBytes)
       throw new MillraceError("buffer_full", `The buffer exceeds ${2 * bufferBytes} bytes. Await each append.`);
     const text = encodeRecord({ ...options, value });
     const bytes = 1 + (/[^ -~]/.test(text) ? utf8(text).length : text.length);
-    const result = deferred();
-    this.#queue.push({ text, bytes, acceptedAt: now(), result });
+    const record = { text, bytes, acceptedAt: now(), result: deferred(), isWatched: false };
+    this.#queue.push(record);
     this.#queuedBytes += bytes;
     this.#bufferedBytes += bytes + RECORD_OVERHEAD_BYTES;
     this.#counts.accepted += 1;
     if (!this.#isSending) this.#sendAll();
     else if (this.#isBatchDue()) this.#changed.notify();
     await this.#changed.until(() => this.#bufferedBytes <= bufferBytes);
-    return { stored: result.promise };
+    return {
+      get stored() {
+        record.isWatched = true;
+        return record.result.promise;
+      },
+    };
   }
 
   /**
@@ -930,7 +957,7 @@ export class Producer {
     this.#changed.notify();
     await abortable(this.#changed.until(() => this.#counts.finished >= target), [signal]);
     const failure = this.#failure;
-    this.#failure = undefined;
+    [this.#failure, this.#lost] = [undefined, []];
     if (failure) throw failure;
   }
 
@@ -1007,7 +1034,8 @@ export class Producer {
     };
     try {
       const body = envelope(batch.map(record => record.text));
-      const plan = { method: "POST", path: this.#path, body, headers, retryForMs, signal };
+      const deduplicatedForMs = DEDUPLICATED_FOR_MS.producer;
+      const plan = { method: "POST", path: this.#path, body, headers, retryForMs, deduplicatedForMs, signal };
       const response = await this.#transport.json(plan);
       identity.sequence += 1;
       this.#finish(batch, response.body);
@@ -1034,11 +1062,14 @@ export class Producer {
       this.#failure ??= outcome;
     }
     this.#counts.finished += batch.length;
-    for (const { text, bytes, result } of batch) {
+    for (const record of batch) {
+      const { text, bytes, result } = record;
+      record.text = ""; // The application can keep the result of `append`, which refers to the record.
       this.#bufferedBytes -= bytes + RECORD_OVERHEAD_BYTES;
       if (outcome instanceof MillraceError) {
         result.reject(outcome);
         if (onError) this.#transport.notify("onError", onError, outcome, decodeRecord(parseJson(text)));
+        else this.#lost.push({ record, error: outcome });
       } else result.resolve(outcome);
     }
     this.#changed.notify();
@@ -1886,7 +1917,7 @@ export class Client {
     const { body } = await this.#transport.json({
       method: "POST", path: `/v1/streams/${segment(stream)}/records${create ? "?create=true" : ""}`, signal,
       headers: { ...RECORDS_TYPE, "Idempotency-Key": idempotencyKey, ...(close && { "Stream-Closed": "true" }) },
-      body: envelope(records.map(encodeRecord)),
+      body: envelope(records.map(encodeRecord)), deduplicatedForMs: DEDUPLICATED_FOR_MS.key,
     });
     return body;
   }

@@ -19,7 +19,7 @@ all() ->
      bad_verdicts_do_not_stop_the_consumer, large_numbers_round_trip, a_linked_exit_fails_one_message,
      a_filtered_read_resumes_after_empty_pages, a_filter_is_never_ignored, statements_return_exact_rows,
      a_streamed_result_is_complete_or_an_error, views_are_managed_read_and_followed,
-     a_table_is_read_and_followed,
+     a_table_is_read_and_followed, a_request_is_not_retried_after_the_server_may_have_forgotten_it,
      a_pipeline_is_updated_and_rebuilt, readers_and_consumers_end_at_a_close].
 
 suite() -> [{timetrap, {seconds, 120}}].
@@ -301,12 +301,23 @@ a_full_buffer_is_said(Config) ->
     ?assertEqual(9, Fill(0)),
     Large = #{value => binary:copy(<<"x">>, 900)},
     ?assertMatch({error, #{code := buffer_full}}, millrace_producer:append_async(p, Large, none, 20)),
-    %% What waits for room gets it when the others are given up.
+    %% A caller that waits for space learns that the buffered records have failed.
+    ?assertMatch({error, #{code := records_lost, applied := no}}, millrace_producer:append_async(p, Large)),
+    ?assertMatch({error, #{code := unreachable, records := 9}}, millrace_producer:flush(p, ?WITHIN)),
     ?assertEqual(ok, millrace_producer:append_async(p, Large, {self(), last})),
     receive {millrace, last, Result} -> ?assertMatch({error, #{code := unreachable, applied := no}}, Result) end,
-    ?assertMatch({error, #{code := unreachable, records := 10}}, millrace_producer:flush(p, ?WITHIN)),
+    ?assertMatch({error, #{code := unreachable, records := 1}}, millrace_producer:flush(p, ?WITHIN)),
     ?assertEqual(ok, millrace_producer:flush(p, ?WITHIN)),
     Config.
+
+a_request_is_not_retried_after_the_server_may_have_forgotten_it(_) ->
+    {ok, Silent} = gen_tcp:listen(0, [{ip, loopback}]),
+    {ok, Port} = inet:port(Silent),
+    ok = millrace:start_client(silent, #{urls => [url(Port)]}),
+    Request = #{method => <<"POST">>, path => <<"/v1/streams/s/records">>, headers => [], body => <<"1">>},
+    {error, #{applied := 'maybe', detail := Detail}} =
+        millrace_client:request(silent, Request, #{timeout => 100, deduplicated_for => 300}),
+    ?assertNotEqual(nomatch, string:find(Detail, "could create duplicates")).
 
 stop_ends_without_a_server(_) ->
     ok = millrace:start_client(gone, #{urls => [url(free_port())]}),

@@ -87,7 +87,7 @@ play(<<"produce">>, #{<<"as">> := As, <<"stream">> := Stream, <<"batch">> := Bat
     Given = [{batch_records, Batch}] ++ [{buffer_bytes, Bytes} || #{<<"buffer">> := Bytes} <- [Command]]
         ++ [{give_up_after, ms(Seconds)} || #{<<"give_up">> := Seconds} <- [Command]],
     ok = millrace:start_producer(Name, maps:merge(
-        #{client => As, stream => Stream, give_up_after => 120000}, maps:from_list(Given))),
+        #{client => As, stream => Stream}, maps:from_list(Given))),
     Began = erlang:monotonic_time(millisecond),
     HasFailed = atomics:new(1, []),
     Told = spawn_link(fun() -> gather(Command, [], HasFailed) end),
@@ -136,6 +136,13 @@ play(<<"misuse">>, #{<<"as">> := As, <<"stream">> := Stream, <<"what">> := What,
         <<"handler">> ->
             millrace:start_consumer(misuse, #{client => As, subscription => <<"w">>, handler => fun(_, _) -> ack end});
         <<"option">> -> millrace:start_producer(misuse, #{client => As, stream => Stream, batch_age => "100"});
+        <<"unwatched">> ->
+            ok = millrace:start_producer(unwatched, #{client => As, stream => <<"missing">>}),
+            fun Append(ok) ->
+                    timer:sleep(10),
+                    Append(millrace_producer:append_async(unwatched, #{value => 1}));
+                Append(Error) -> Error
+            end(ok);
         <<"token">> -> millrace:start_client(misuse, #{urls => Urls, token => <<"two\nlines">>})
     end);
 play(Play, #{<<"as">> := As, <<"stream">> := Stream, <<"records">> := Count} = Command)

@@ -7,6 +7,7 @@ import functools
 import itertools
 import json
 import logging
+import math
 import multiprocessing
 import pathlib
 import sys
@@ -95,7 +96,7 @@ async def produce(command: Command) -> dict[str, Any]:
     try:
         async with client(command) as one, one.new_producer(
             command["stream"], batch_records=command["batch"], batch_bytes=min(1 << 20, buffer), buffer_bytes=buffer,
-            give_up_after=command.get("give_up", 120),
+            give_up_after=command.get("give_up", math.inf),
         ) as producer:
             for number in numbers(command):
                 arguments: dict[str, Any] = dict(zip(("value", "key"), record(command, number)))
@@ -162,6 +163,11 @@ async def misuse(command: Command) -> dict[str, Any]:
                 await one.new_consumer("w").run(never_runs)
             elif command["what"] == "option":
                 one.new_producer(command["stream"], linger=wrong)
+            elif command["what"] == "unwatched":
+                producer = one.new_producer("missing")
+                while True:
+                    await producer.append(1)
+                    await asyncio.sleep(0.01)
             else:
                 millrace.AsyncClient(command["urls"], token="two\nlines")
         except (TypeError, ValueError):

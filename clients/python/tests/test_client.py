@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import hmac
 import inspect
 import os
@@ -13,10 +14,12 @@ import signal
 import subprocess
 import sys
 import time
+import types
 import typing
 
 import pytest
 from proxy import Proxy, Trouble
+from support.polling import until
 from support.server import Server
 
 import millrace
@@ -379,3 +382,23 @@ def test_it_installs_from_the_repository_and_is_typed(tmp_path: pathlib.Path) ->
         [sys.executable, "-c", "import sys, millrace; print(millrace.__file__)"],
         env={**os.environ, "PYTHONPATH": str(tmp_path / "there")}, capture_output=True, text=True, check=True).stdout
     assert said.startswith(str(tmp_path))
+
+
+@pytest.mark.parametrize(("hours", "applied"), [(22, None), (24, "maybe")])
+def test_a_producer_outlasts_an_outage_but_does_not_repeat_a_request_that_the_server_may_have_forgotten(
+    running: Server, stream: str, monkeypatch: pytest.MonkeyPatch, hours: int, applied: str | None
+) -> None:
+    with contextlib.closing(Proxy(running.port, 1)) as proxy, millrace.Client(proxy.url) as client:
+        proxy.change(Trouble(lose=1))
+        producer = client.new_producer(stream, batch_records=1)
+        sent, queued = producer.append("sent"), producer.append("queued")
+        until(lambda: proxy.requests >= 2)
+        later = types.SimpleNamespace(
+            time=lambda: time.time() + hours * 3600, monotonic=lambda: time.monotonic() + hours * 3600)
+        for module in ("producer", "transport"):
+            monkeypatch.setattr(f"millrace.{module}.time", later)
+        proxy.change(Trouble())
+        queued.result(PATIENCE)
+        assert getattr(sent.exception(), "applied", None) == applied
+        producer.append("next")  # The application has received the error, so this call succeeds.
+    assert values(running.url, stream) == ["sent", "queued", "next"]

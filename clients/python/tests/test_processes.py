@@ -122,6 +122,39 @@ print(count)
     assert values(url, stream) == list(range(int(done.stdout)))
 
 
+@pytest.mark.parametrize("program", ["""
+def main():
+    with client.new_producer(stream, linger=60) as producer:
+        for number in range(10**9):
+            producer.append(number)
+            accepted(number)
+client = millrace.Client(url)
+threading.Thread(target=main).start()
+while True:
+    threading.Event().wait(0.1)
+""", """
+async def main():
+    async with millrace.AsyncClient(url) as client, client.new_producer(stream, linger=60) as producer:
+        for number in range(10**9):
+            await producer.append(number)
+            accepted(number)
+asyncio.run(main())
+"""], ids=["threads", "asyncio"])
+def test_sigterm_stores_all_accepted_records_and_ends_the_program(
+    run: Run, url: str, stream: str, program: str
+) -> None:
+    done = run("""
+def accepted(number):
+    os.write(1, b".")
+    if number == 1500:
+        os.kill(os.getpid(), signal.SIGTERM)
+        os.kill(os.getpid(), signal.SIGTERM)  # `timeout` signals both the process and its group.
+""" + program)
+    assert (done.returncode, done.stderr) == (-signal.SIGTERM, "")
+    stored = values(url, stream)
+    assert stored == list(range(len(stored))) and len(stored) >= len(done.stdout) > 1500
+
+
 def test_exit_in_a_handler_ends_the_program_and_releases_the_message(run: Run, url: str, stream: str) -> None:
     with millrace.Client(url) as client:
         client.create_subscription(stream, stream, ack_deadline="10m", backoff=["0s"])
@@ -166,7 +199,7 @@ def test_ctrl_c_ends_a_program_while_the_server_is_down(python: list[str], own: 
     text = """
 import os, signal, sys, millrace
 signal.signal(signal.SIGINT, signal.default_int_handler)
-with millrace.Client(sys.argv[1]) as client, client.new_producer("s", give_up_after=600) as producer:
+with millrace.Client(sys.argv[1]) as client, client.new_producer("s") as producer:
     producer.append(1)
     os.kill(os.getpid(), signal.SIGINT)
     signal.pause()

@@ -366,6 +366,28 @@ test("a producer limits its buffer, and continues in order after a batch has tim
   assert.deepEqual(values, [...accepted, "unconfirmed", "next"]);
 });
 
+test("a producer outlasts an outage, but does not repeat a request that the server may have forgotten", async t => {
+  let [attempts, skippedMs, isBroken] = [0, 0, true];
+  for (const clock of [Date, performance]) {
+    const { now } = clock;
+    clock.now = () => now.call(clock) + skippedMs;
+    t.after(() => (clock.now = now));
+  }
+  const stream = await newStream();
+  const client = new Client(await startProxy(t, () => isBroken && ++attempts), { token, ...quiet });
+  const producer = client.producer(stream, { batchRecords: 1 });
+  for (const [hours, outcomes] of [[22, ["fulfilled", "fulfilled"]], [24, ["maybe", "fulfilled"]]]) {
+    [attempts, isBroken] = [0, true];
+    const results = [];
+    for (const name of ["sent", "queued"]) results.push((await producer.append(`${name} ${hours}`)).stored);
+    while (attempts < 2) await sleep(10);
+    [skippedMs, isBroken] = [skippedMs + hours * 3_600_000, false];
+    assert.deepEqual((await Promise.allSettled(results)).map(one => one.reason?.applied ?? one.status), outcomes);
+  }
+  const values = (await collect(admin.read(stream))).map(record => record.value);
+  assert.deepEqual(values, ["sent 22", "queued 22", "sent 24", "queued 24"]);
+});
+
 test("a consumer's loop settles and releases messages, and ends with a closed stream", async () => {
   const stream = await newStream();
   await admin.createSubscription(stream, { stream, ack_deadline: "10m", backoff: ["0s"] });

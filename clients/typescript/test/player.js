@@ -97,6 +97,8 @@ async function misuse(command, client) {
   try {
     if (command.what === "handler") await client.consumer("w").run(function* (message) { yield message; });
     else if (command.what === "option") client.producer(command.stream, { lingerMs: "100" });
+    else if (command.what === "unwatched")
+      for (const producer = client.producer("missing"); ; await sleep(10)) await producer.append(1);
     else new Client(command.urls, { token: "two\nlines" });
   } catch (error) {
     if (error instanceof TypeError) return { code: "bad_option" };

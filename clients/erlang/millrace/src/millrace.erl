@@ -86,9 +86,14 @@ start(#{id := Id} = Spec) ->
             {error, millrace_client:failure(closed, Detail, no)}
     end.
 
-%% @doc Gracefully stops a client, producer or consumer, with a timeout of 30 seconds.
+%% @doc Gracefully stops a client, producer or consumer. Waits for buffered records for as long as the server is
+%% unavailable, and for a consumer's handlers for 30 seconds.
 -spec stop(term()) -> ok | {error, failure()}.
-stop(Name) -> stop(Name, 30000).
+stop(Name) ->
+    case millrace_names:lookup(Name) of
+        {_, #{subscription := _}} -> stop(Name, 30000);
+        _ -> stop(Name, infinity)
+    end.
 
 %% @doc Like {@link stop/1}, with a timeout in milliseconds. Returns an error if a producer could not send all of its
 %% records in time. Stopping a client first flushes the producers that use it.
@@ -174,7 +179,9 @@ send(Client, Stream, Records, Options) ->
                     {<<"Content-Type">>, <<"application/vnd.millrace.records+json">>}, {<<"Idempotency-Key">>, Key}
                     | [{<<"Stream-Closed">>, <<"true">>} || maps:get(close, Options, false)]],
                 body => [<<"{\"records\":[">>, Text, <<"]}">>]},
-            case millrace_client:request(Client, Request, #{deadline => deadline(Client)}) of
+            %% The server remembers an idempotency key for at least ten minutes.
+            Limits = #{deadline => deadline(Client), deduplicated_for => timer:minutes(9)},
+            case millrace_client:request(Client, Request, Limits) of
                 {ok, Answer} -> millrace_producer:appended(Answer);
                 {error, Failure} -> {error, Failure}
             end;

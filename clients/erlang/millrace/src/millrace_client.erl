@@ -35,6 +35,7 @@
     deadline => integer() | infinity,   % when to give up, by millrace_http:now_ms/0
     wait => non_neg_integer(),          % the duration of a long poll
     timeout => pos_integer(),           % replaces the client's timeout; `deadline' then limits only retries
+    deduplicated_for => pos_integer(),  % how long after an attempt with an unknown outcome a retry is still safe
     kind => shared | own,               % whether it counts against `pool_size'
     cancelled => fun(() -> boolean()),  % checked before each attempt
     token_failure => retry | fail,      % what to do if the token function fails
@@ -71,14 +72,17 @@ start_link(Name, Options) ->
 %% response means that an earlier attempt may have taken effect.
 -spec request(term(), millrace_http:request(), request_options()) -> {ok, map()} | {error, failure()}.
 request(Client, Request, Options) ->
-    try_it(Client, Request, Options, 0, no).
+    try_it(Client, Request, Options, 0, no, infinity).
 
-try_it(Client, Request, Options, Tries, Applied) ->
-    Result = case maps:get(cancelled, Options, fun() -> false end) of
-        IsCancelled -> case IsCancelled() of
-            true -> {fail, failure(closed, <<"the request was cancelled">>, no), none};
-            false -> once(Client, Request, Options, Tries)
-        end
+try_it(Client, Request, Options, Tries, Applied, SafeUntil) ->
+    AttemptedAt = os:system_time(millisecond), % the monotonic clock stops while the machine is suspended
+    Result = case (maps:get(cancelled, Options, fun() -> false end))() of
+        true -> {fail, failure(closed, <<"the request was cancelled">>, no), none};
+        false when AttemptedAt > SafeUntil ->
+            Words = "the request was not confirmed within ~b ms, and a later retry could create duplicates; "
+                    "check whether the records are in the stream",
+            {fail, failure(unreachable, Words, [map_get(deduplicated_for, Options)], 'maybe'), none};
+        false -> once(Client, Request, Options, Tries)
     end,
     case Result of
         {ok, Answer} -> {ok, Answer#{had_doubt => Applied =/= no}};
@@ -90,7 +94,10 @@ try_it(Client, Request, Options, Tries, Applied) ->
                 Then when Then >= Deadline -> {error, doubted(Failure, Applied)};
                 _ ->
                     timer:sleep(Delay),
-                    try_it(Client, Request, Options, Tries + 1, Doubt)
+                    try_it(Client, Request, Options, Tries + 1, Doubt, case Options of
+                        #{deduplicated_for := Ms} when Doubt =/= no -> min(SafeUntil, AttemptedAt + Ms);
+                        _ -> SafeUntil
+                    end)
             end
     end.
 

@@ -5,8 +5,8 @@
 %% supervisor. The producer's name can be any term.
 %%
 %% `buffer_bytes' limits the size of the buffer. When the buffer is full, callers wait or get the error `buffer_full'.
-%% Buffered records are lost if the process is killed, and fail if they are not stored within `give_up_after'. In both
-%% cases, callers that are waiting in `append' get an error.
+%% Buffered records are lost if the process is killed, and callers that are waiting in `append' then get an error. If a
+%% record without a `notify()' target fails, the next append returns the error `records_lost' and adds no record.
 %%
 %% A record that the server rejects fails alone, or with the list that it was appended in. To keep the order while it
 %% sends the others again, the producer pipelines only batches within the limits that the server has accepted so far.
@@ -34,7 +34,7 @@
 %% <li>`batch_records' (1,000), `batch_bytes' (512 KiB), `batch_age' (5 ms): a batch is sent when it reaches any of
 %% these limits, or at once if no request is in flight.</li>
 %% <li>`buffer_bytes' (32 MiB): the size of the buffer.</li>
-%% <li>`give_up_after' (60 s): the delivery timeout. A record fails if it is not stored within this time.</li>
+%% <li>`give_up_after' (`infinity'): the delivery timeout. A record fails if it is not stored within this time.</li>
 %% <li>`producer_id': the ID by which the server deduplicates requests. A newer producer with the same ID fences the
 %% older one.</li>
 %% <li>`drain' (4 s): how long the producer continues to send when its supervisor stops it, or when the process that
@@ -48,8 +48,9 @@
 %% The result of the request that contained the record. It describes the entire batch.
 
 -type notify() :: none | {pid(), Tag :: term()} | fun((result()) -> term()).
-%% How the result is reported. `none' discards it. `{Pid, Tag}' sends the message `{millrace, Tag, Result}' to `Pid'. A
-%% function is called with the result, in a separate process. Exceptions that it raises are logged.
+%% How the result is reported. With `none', the next append or flush reports a failure. `{Pid, Tag}' sends the message
+%% `{millrace, Tag, Result}' to `Pid'. A function is called with the result, in a separate process. Exceptions that it
+%% raises are logged.
 
 -record(batch, {
     number :: non_neg_integer(), units = [] :: [unit()], count = 0 :: non_neg_integer(), size = 0 :: non_neg_integer(),
@@ -90,6 +91,10 @@
 -define(USED, 1).
 -define(WAITERS, 2).
 -define(CLOSING, 3).
+%% The number of failed records that no caller has been told about.
+-define(LOST, 4).
+%% The server remembers an idle producer for a day.
+-define(DEDUPLICATED_FOR_MS, 23 * 3600000).
 -define(LATE_APPEND_MS, 1000).
 -define(LAST_CALLBACKS_MS, 500).
 -define(LOG_INTERVAL_MS, 10000).
@@ -174,12 +179,18 @@ append_async(Name, Records, Notify, Timeout) ->
 %% The caller reserves space and then checks the flag. A closing producer sets the flag and then waits until no space is
 %% reserved, so it receives every record for which this function returns `ok'.
 submit(Pid, Buffer, {_, Cost, _, _, _} = Unit) ->
-    case atomics:get(Buffer, ?CLOSING) =:= 0 andalso is_process_alive(Pid) of
-        true -> gen_server:cast(Pid, {append, Unit});
-        false ->
+    case atomics:get(Buffer, ?CLOSING) =:= 0 andalso is_process_alive(Pid) andalso atomics:exchange(Buffer, ?LOST, 0) of
+        0 -> gen_server:cast(Pid, {append, Unit});
+        Refusal ->
             ok = atomics:sub(Buffer, ?USED, Cost),
-            {error, millrace_client:failure(closed, <<"the producer is closed">>, no)}
+            {error, refusal(Refusal)}
     end.
+
+refusal(false) -> millrace_client:failure(closed, <<"the producer is closed">>, no);
+refusal(Lost) ->
+    Words = "this call appended nothing, because ~b earlier record(s) failed; flush/2 returns their first error",
+    Failure = millrace_client:failure(records_lost, Words, [Lost], no),
+    Failure#{records => Lost}.
 
 down() -> millrace_client:failure(closed, <<"no producer with this name is running">>, no).
 
@@ -259,9 +270,9 @@ start_link(Name, Options) ->
 init({Name, #{client := Client, stream := Stream} = Options}) ->
     _ = process_flag(trap_exit, true),
     #{buffer_bytes := Limit} = Settings = maps:merge(#{
-        batch_records => 1000, batch_bytes => 524288, batch_age => 5, buffer_bytes => 33554432, give_up_after => 60000,
-        compression => none, drain => 4000}, Options),
-    Buffer = atomics:new(3, [{signed, true}]),
+        batch_records => 1000, batch_bytes => 524288, batch_age => 5, buffer_bytes => 33554432,
+        give_up_after => infinity, compression => none, drain => 4000}, Options),
+    Buffer = atomics:new(4, [{signed, true}]),
     ok = millrace_names:publish(Name, #{buffer => Buffer, limit => Limit, client => Client}),
     {ok, #state{
         name = Name, client = Client, stream = Stream, settings = Settings, buffer = Buffer, limit = Limit,
@@ -397,7 +408,7 @@ launch(#batch{since = Since} = Batch, #state{settings = #{give_up_after := Limit
 
 %% Each request runs in its own process, whose exit reason is the result.
 -dialyzer({no_return, launch/2}).
--spec fly(term(), map(), none | gzip, list(), integer(), map()) -> no_return().
+-spec fly(term(), map(), none | gzip, list(), integer() | infinity, map()) -> no_return().
 fly(Client, Request, Compression, Units, Deadline, Facts) ->
     Began = erlang:monotonic_time(),
     Plain = [<<"{\"records\":[">>, lists:join($,, [Text || {_, _, Text, _, _} <- Units]), <<"]}">>],
@@ -407,7 +418,8 @@ fly(Client, Request, Compression, Units, Deadline, Facts) ->
             #{headers := Headers} = Request,
             Request#{body => gzip(Plain), headers => [{<<"Content-Encoding">>, <<"gzip">>} | Headers]}
     end,
-    Result = case millrace_client:request(Client, Whole, #{deadline => Deadline, kind => own}) of
+    Options = #{deadline => Deadline, deduplicated_for => ?DEDUPLICATED_FOR_MS, kind => own},
+    Result = case millrace_client:request(Client, Whole, Options) of
         {ok, Answer} -> appended(Answer);
         {error, Failure} -> {error, Failure}
     end,
@@ -444,7 +456,10 @@ report(#batch{units = Units, count = Count, cost = Cost, number = Number}, Resul
     Targets = lists:reverse([Notify || {_, _, _, Notify, _} <- Units]),
     Noted = case Result of
         {ok, _} -> State;
-        {error, Failure} -> log_failure(lists:member(none, Targets), Failure, note(Failure, Count, State))
+        {error, Failure} ->
+            Lost = lists:sum([Records || {Records, _, _, none, _} <- Units]),
+            ok = atomics:add(State#state.buffer, ?LOST, Lost),
+            log_failure(Lost > 0, Failure, note(Failure, Count, State))
     end,
     case millrace_notifier:notify(Targets, Result) of
         none -> measured(release(Cost, Noted));
@@ -603,6 +618,7 @@ answer(Callers, #state{failure = Failure, failed = Failed} = State) ->
         none -> ok;
         _ -> {error, Failure#{records => Failed}}
     end,
+    ok = atomics:put(State#state.buffer, ?LOST, 0),
     lists:foreach(fun(From) -> gen_server:reply(From, Answer) end, Callers),
     State#state{failure = none, failed = 0}.
 

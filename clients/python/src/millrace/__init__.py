@@ -24,6 +24,7 @@ from .errors import (
     NotFound,
     Problem,
     RateLimited,
+    RecordsLost,
     ServerError,
     StaleProducer,
     StreamClosed,
@@ -45,7 +46,7 @@ __version__ = "2.0.0"
 __all__ = [
     "Appended", "AsyncClient", "BadRequest", "Client", "Closed", "Conflict", "Consumer", "DecodeError", "Delivery",
     "FilterMismatch", "Forbidden", "IncompleteResult", "Message", "MillraceError", "New", "NotFound", "Problem",
-    "Producer", "Range", "RateLimited", "Reader", "Record", "Row", "SQLResult", "SQLRows", "ServerError", "Settling",
-    "SkippedRecord", "StaleProducer", "StreamClosed", "StreamEvent", "StreamReplaced", "TokenError", "Trimmed",
-    "Unauthenticated", "Unreachable", "ViewEvent", "Webhook", "WebhookVerificationError", "verify_webhook",
+    "Producer", "Range", "RateLimited", "Reader", "Record", "RecordsLost", "Row", "SQLResult", "SQLRows", "ServerError",
+    "Settling", "SkippedRecord", "StaleProducer", "StreamClosed", "StreamEvent", "StreamReplaced", "TokenError",
+    "Trimmed", "Unauthenticated", "Unreachable", "ViewEvent", "Webhook", "WebhookVerificationError", "verify_webhook",
 ]

@@ -247,7 +247,7 @@ class Producer:
     def __init__(self, client: Client, core: producing.Producer) -> None:
         self._client, self._core = client, core
         self._thread = client._thread
-        shutdown.hook_child_process()
+        shutdown.install_hooks()
 
     def __enter__(self) -> Producer:
         return self
@@ -264,7 +264,8 @@ class Producer:
     ) -> Delivery:
         """Adds a record to the buffer, and blocks only if the buffer is full.
 
-        To wait until the record is durable, call `result()` on the returned `Delivery`.
+        To wait until the record is durable, call `result()` on the returned `Delivery`. Raises `RecordsLost` instead of
+        adding the record if earlier records have failed and the application has not received their error.
         """
         record = self._core.encode(value, key, headers, content_type)
         while True:
@@ -507,8 +508,8 @@ class Client:
     def close(self) -> None:
         """Flushes and closes the client's producers, and closes its consumers and connections.
 
-        Raises the error of a failed record, unless the application has already received it. Buffered records fail if
-        the server stores none of them for 10 seconds.
+        Raises the error of a failed record, unless the application has already received it. If records are buffered,
+        it waits for as long as the server is unavailable.
         """
         self.__exit__(None, None, None)
 

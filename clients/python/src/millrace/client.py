@@ -7,6 +7,7 @@ import base64
 import collections.abc
 import json
 import logging
+import math
 import os
 import platform
 import ssl
@@ -41,6 +42,8 @@ logger = logging.getLogger("millrace")
 DEFAULT_URL = "http://localhost:8420"
 APPENDED_AT_ONCE, BYTES_AT_ONCE = 10_000, 4 << 20
 """The records and bytes that the server accepts in one append request by default."""
+KEY_DEDUPLICATED_FOR = 9 * 60
+"""The number of seconds for which a retry is safe. The server remembers an idempotency key for at least ten minutes."""
 
 
 class AsyncClient:
@@ -78,6 +81,7 @@ class AsyncClient:
         self._producers: weakref.WeakSet[Producer] = weakref.WeakSet()
         self._stale_views = views.StaleViews()
         self._consumers: weakref.WeakValueDictionary[int, Consumer] = weakref.WeakValueDictionary()
+        shutdown.install_hooks()  # Only the main thread can, and producers may be created on other threads.
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -85,7 +89,7 @@ class AsyncClient:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._shut_down(shutdown.timeout_after(error) or shutdown.EXIT_TIMEOUT)
+        await self._shut_down(shutdown.timeout_after(error) or math.inf)
         failures = shutdown.take_unreported(self._transport)
         for one in failures:
             logger.error("%s", one)
@@ -98,8 +102,8 @@ class AsyncClient:
     async def close(self) -> None:
         """Flushes and closes the client's producers, and closes its consumers and connections.
 
-        Raises the error of a failed record, unless the application has already received it. Buffered records fail if
-        the server stores none of them for 10 seconds.
+        Raises the error of a failed record, unless the application has already received it. If records are buffered,
+        it waits for as long as the server is unavailable.
         """
         await self.__aexit__(None, None, None)
 
@@ -111,7 +115,8 @@ class AsyncClient:
         consumers = [one for one in self._open_consumers() if one._loop is loop]
         try:
             await asyncio.gather(
-                *(one._shut_down(timeout) for one in producers), *(one.close(timeout) for one in consumers))
+                *(one._shut_down(timeout) for one in producers),
+                *(one.close(min(timeout, shutdown.EXIT_TIMEOUT)) for one in consumers))
         finally:
             await self._transport.close()
 
@@ -177,13 +182,14 @@ class AsyncClient:
                 "POST", f"/v1/streams/{name(stream)}/records{query}", body=envelope(records), headers={
                     **({"Stream-Closed": "true"} if close else {}),
                     "Content-Type": "application/vnd.millrace.records+json",
-                    "Idempotency-Key": idempotency_key or uuid.uuid4().hex})
+                    "Idempotency-Key": idempotency_key or uuid.uuid4().hex},
+                deduplicated_for=KEY_DEDUPLICATED_FOR)
         return Appended.read(json.loads(response.body))
 
     def new_producer(
         self, stream: str, *, producer_id: str | None = None, epoch: int | None = None,
         batch_records: int = 1000, batch_bytes: int = 1 << 20, linger: float = 0.005, buffer_bytes: int = 32 << 20,
-        give_up_after: float = 120, compress: bool = False,
+        give_up_after: float = math.inf, compress: bool = False,
         on_delivery: Callable[[Delivery], object] | None = None,
         on_error: Callable[[New, MillraceError], object] | None = None,
     ) -> Producer:
@@ -197,7 +203,7 @@ class AsyncClient:
             batch_records, batch_bytes, linger: A batch is sent when it reaches `batch_records` records or `batch_bytes`
                 bytes, or when it is `linger` seconds old.
             buffer_bytes: The size of the send buffer. `append` waits while the buffer is full.
-            give_up_after: The delivery timeout in seconds. A record fails if it is not stored within this time.
+            give_up_after: The delivery timeout in seconds. By default the producer retries indefinitely.
             compress: Whether to compress requests with gzip. This helps when the network is the bottleneck.
             on_delivery: Called with the `Delivery` of each stored record.
             on_error: Called with each failed record, as a `New`, and its error. Both callbacks run on the client's

@@ -52,7 +52,7 @@ class Failed:
 class Delivery:
     """The pending result of one record. `await` it, or call `result()` from outside the event loop's thread.
 
-    Waiting is optional, because `flush` and `close` also raise the error of a failed record.
+    Waiting is optional, because the next `append`, `flush` or `close` also reports a failed record.
     """
 
     __slots__ = ("_accepted_at", "_callbacks", "_future", "_index", "_key", "_outcome", "_process", "_record", "_size")

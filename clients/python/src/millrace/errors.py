@@ -38,6 +38,12 @@ class Closed(MillraceError):
     code = "closed"
 
 
+class RecordsLost(MillraceError):
+    """A producer rejected this append, to report that earlier records have failed. `__cause__` is their first error."""
+
+    code = "records_lost"
+
+
 class TokenError(MillraceError):
     """The token function failed or returned an invalid token. `__cause__` is the exception that it raised, if any."""
 

@@ -33,6 +33,8 @@ logger = logging.getLogger("millrace")
 
 UNDER_WAY_MAX = 5
 """The maximum number of requests in flight. The server remembers this many sequence numbers."""
+DEDUPLICATED_FOR = 23 * 3600
+"""The number of seconds for which a retry is safe. The server remembers an idle producer for a day."""
 RECORD_COST = 192
 """The approximate memory overhead of a buffered record, in bytes."""
 GZIP_LEVEL = 1
@@ -55,8 +57,8 @@ class _Batch:
         """The quantities that the server limits: record count, body size, and the size of the largest record."""
         self.sequence = 0
         self.is_exclusive = is_exclusive
-        self.was_interrupted = False
-        """Whether an attempt was cancelled, which leaves its outcome unknown."""
+        self.sent_at = math.inf
+        """The wall-clock time at which the first request started."""
 
 
 class Producer:
@@ -120,8 +122,10 @@ class Producer:
         self._guard: asyncio.Task[None] | None = None
         self._changed: set[asyncio.Future[None]] = set()
         self._failures = shutdown.FailureLog(transport, stream)
+        self._unwatched: collections.deque[Failed] = collections.deque()
+        """The failures for which no callback or waiter was registered. The next append reports them."""
         self._logged_at = -math.inf
-        shutdown.hook_child_process()
+        shutdown.install_hooks()
 
     async def __aenter__(self) -> Producer:
         return self
@@ -149,7 +153,8 @@ class Producer:
     ) -> Delivery:
         """Adds a record to the buffer, and waits only if the buffer is full.
 
-        To wait until the record is durable, `await` the returned `Delivery`.
+        To wait until the record is durable, `await` the returned `Delivery`. Raises `RecordsLost` instead of adding the
+        record if earlier records have failed and the application has not received their error.
         """
         record = self.encode(value, key, headers, content_type)
         if not self._loop.is_running():
@@ -165,6 +170,8 @@ class Producer:
     async def room(self, size: int) -> None:
         """Waits until the buffer has space for a record of `size` bytes."""
         self._use_current_loop()
+        if shutdown.is_terminating:
+            await self._loop.create_future()  # The process ends when the buffered records are stored.
         while self._closing is None and self._is_full(size):
             self._send_now()
             await self._change()
@@ -177,8 +184,12 @@ class Producer:
     def offer(self, record: Encoded) -> Delivery | None:
         """Adds an encoded record to the buffer, or returns None if it is full. Can be called from any thread."""
         self._check_process()
+        if shutdown.is_terminating:
+            return None
         if self._closing is not None:
             raise errors.Closed(self._closing)
+        if self._unwatched:
+            self._raise_if_lost()
         length = len(record)
         delivery = Delivery(bytes(record), record.key, record.size, time.monotonic(), self._process)
         with self._lock:
@@ -195,6 +206,19 @@ class Producer:
         elif len(self._queue) >= self._wake_records or self._accepted_bytes >= self._wake_bytes:
             self._wake()
         return delivery
+
+    def _raise_if_lost(self) -> None:
+        count, causes = 0, []
+        with contextlib.suppress(IndexError):
+            while True:
+                outcome = self._unwatched.popleft()
+                if outcome._unreported:
+                    count += outcome._unreported
+                    causes.append(outcome.report())
+        if causes:
+            raise errors.RecordsLost(
+                f"this record was not appended, because {count} earlier record(s) for the stream {self.stream} failed; "
+                f"first error: {causes[0]}") from causes[0]
 
     def _is_full(self, size: int) -> bool:
         used = self._accepted_bytes + RECORD_COST * self._accepted_records - self._released_bytes
@@ -225,7 +249,7 @@ class Producer:
     async def flush(self, timeout: float | None = None) -> None:
         """Waits until all records appended so far are durable. Raises the first error since the last `flush`.
 
-        The wait is bounded even without a `timeout`, because a record fails after `give_up_after` seconds.
+        Without a `timeout`, it waits for as long as the server is unavailable.
         """
         check_timeout(timeout)
         self._use_current_loop()
@@ -311,7 +335,6 @@ class Producer:
         self._loop, self._thread = loop, threading.get_ident()
         self._timer, self._guard, self._changed = None, None, set()
         for batch in list(self._in_flight):
-            batch.was_interrupted = True
             self._start_request(batch)
         self._pump()
 
@@ -327,6 +350,7 @@ class Producer:
     def _take_failures(self) -> shutdown.FailureLog:
         failures, self._failures = self._failures, shutdown.FailureLog(self._failures.transport, self.stream)
         failures.mark_reported(failures.count)
+        self._unwatched.clear()
         return failures
 
     async def _change(self, deadline: float = math.inf) -> None:
@@ -412,10 +436,12 @@ class Producer:
         return batch.deliveries[0]._accepted_at + self._give_up_after
 
     def _start_request(self, batch: _Batch) -> None:
-        task = self._in_flight[batch] = self._loop.create_task(self._send(batch))
+        """Starts the batch's request, or restarts one that was cancelled and whose outcome is therefore unknown."""
+        task = self._in_flight[batch] = self._loop.create_task(self._send(batch, uncertain_since=batch.sent_at))
+        batch.sent_at = min(batch.sent_at, time.time())
         task.add_done_callback(functools.partial(self._request_ended, batch))
 
-    async def _send(self, batch: _Batch) -> Appended | errors.MillraceError:
+    async def _send(self, batch: _Batch, uncertain_since: float) -> Appended | errors.MillraceError:
         try:
             body = envelope([one._record for one in batch.deliveries])
             headers = {
@@ -428,11 +454,10 @@ class Producer:
             with span(self._tracing, "send", self.stream, len(batch.deliveries)):
                 response = await self._transport.call(
                     "POST", self._path, body=body, headers=headers, is_background=True,
-                    retry_for=max(0, self._deadline(batch) - time.monotonic()))
+                    retry_for=max(0, self._deadline(batch) - time.monotonic()),
+                    deduplicated_for=DEDUPLICATED_FOR, uncertain_since=uncertain_since)
             return Appended.read(json.loads(response.body))
         except errors.MillraceError as error:
-            if batch.was_interrupted and error.applied == "no":
-                error.applied = "maybe"
             return error
         except asyncio.CancelledError:
             raise
@@ -445,7 +470,6 @@ class Producer:
         if task.cancelled() or task.exception() is not None:
             if self._deadline(batch) > time.monotonic():
                 # The application cancelled all tasks, or Ctrl-C interrupted this one.
-                batch.was_interrupted = True
                 self._start_request(batch)
                 return
             result: Appended | errors.MillraceError = errors.Unreachable("the append was cancelled", "maybe")
@@ -524,6 +548,8 @@ class Producer:
                        for one in batch.deliveries]
             if all(results):
                 outcome.report()
+        if outcome._unreported and not all(one._callbacks for one in batch.deliveries):
+            self._unwatched.append(outcome)
         self._finish(batch, outcome)
 
     def _finish(self, batch: _Batch, outcome: Stored | Failed) -> None:

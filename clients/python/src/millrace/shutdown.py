@@ -1,4 +1,4 @@
-"""Flushes producers when the process exits, and reports failed records that the application has not seen."""
+"""Flushes producers at exit and on SIGTERM, and reports failed records that the application has not seen."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from .transport import Transport
 
 EXIT_TIMEOUT = 10
-"""Seconds without a stored record after which closing a client or exiting stops waiting for the server."""
+"""Seconds without a stored record after which a process that is exiting stops waiting for the server."""
 INTERRUPT_TIMEOUT = 5
 """The same limit after Ctrl-C or a cancellation."""
 EXIT_STATUS = 120
@@ -29,6 +29,9 @@ busy: set[Producer] = set()
 """The producers that have buffered records, even if the application no longer refers to them."""
 is_exiting = False
 """Whether the final flush has started. A record that is appended later must be flushed by its caller."""
+is_terminating = False
+"""Whether SIGTERM has arrived. Appends then block until the process ends."""
+_is_flushing = False
 _unreported: set[FailureLog] = set()
 _hooked_process = 0
 _has_wakeup_pipe = False
@@ -77,21 +80,20 @@ def is_success(error: BaseException | None) -> bool:
     return error is None or isinstance(error, GeneratorExit) or isinstance(error, SystemExit) and not error.code
 
 
-def hook_child_process() -> None:
-    """Arranges the final flush in a `multiprocessing` child, which does not run `atexit` functions."""
+def install_hooks() -> None:
+    """Arranges the final flush where `atexit` functions do not run: on SIGTERM, and in a `multiprocessing` child."""
     global _hooked_process
-    util = sys.modules.get("multiprocessing.util")
-    if util is None or util.process.current_process().name == "MainProcess":
-        return
-    if _hooked_process != os.getpid():
+    util: Any = sys.modules.get("multiprocessing.util")
+    is_child = util is not None and util.process.current_process().name != "MainProcess"
+    if is_child and _hooked_process != os.getpid():
         _hooked_process = os.getpid()
         util.Finalize(None, _exit_child, exitpriority=-100)
         # A child that imports the main module clears its finalizers afterwards.
-        util.register_after_fork(hook_child_process, _hook_child_process_again)
-    # Leaving `with Pool()` terminates the workers.
+        util.register_after_fork(install_hooks, _install_hooks_again)
     if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        _watch_for_termination()
-        signal.signal(signal.SIGTERM, _terminate_child)
+        if is_child:  # Leaving `with Pool()` terminates the workers.
+            _watch_for_termination()
+        signal.signal(signal.SIGTERM, _terminate)
 
 
 def _watch_for_termination() -> None:
@@ -116,18 +118,18 @@ def _watch_for_termination() -> None:
 
     def watch() -> None:
         while True:
-            if signal.SIGTERM in os.read(reading, 256) and signal.getsignal(signal.SIGTERM) is _terminate_child:
+            if signal.SIGTERM in os.read(reading, 256) and signal.getsignal(signal.SIGTERM) is _terminate:
                 time.sleep(0.1)
-                if not is_exiting:
+                if not _is_flushing:
                     signal.pthread_kill(main_thread, signal.SIGTERM)
 
     threading.Thread(target=watch, name="millrace-termination", daemon=True).start()
 
 
-def _hook_child_process_again(_: object) -> None:
+def _install_hooks_again(_: object) -> None:
     global _hooked_process
     _hooked_process = 0
-    hook_child_process()
+    install_hooks()
 
 
 def _own_producers() -> list[Producer]:
@@ -135,11 +137,11 @@ def _own_producers() -> list[Producer]:
 
 
 def _flush() -> None:
-    pending = [producer for producer in _own_producers() if producer._has_pending]
+    pending = _own_producers()  # `_has_pending` is briefly false while another thread forms a batch.
     waits = [
         asyncio.run_coroutine_threadsafe(producer._drain(EXIT_TIMEOUT), producer._loop) for producer in pending
         if producer._loop.is_running() and producer._thread != threading.get_ident()]
-    stranded = [producer for producer in pending if not producer._loop.is_running()]
+    stranded = [producer for producer in pending if not producer._loop.is_running() and producer._has_pending]
     if stranded:
         asyncio.run(_flush_stranded(stranded))
     progress = -1
@@ -160,10 +162,13 @@ async def _flush_stranded(stranded: list[Producer]) -> None:
 
 def _finish() -> bool:
     """Flushes all producers, and returns whether every record is stored or was reported to the application."""
-    global is_exiting
-    is_exiting = True
-    with contextlib.suppress(KeyboardInterrupt):
-        _flush()
+    global is_exiting, _is_flushing
+    is_exiting = _is_flushing = True
+    try:
+        with contextlib.suppress(KeyboardInterrupt):
+            _flush()
+    finally:
+        _is_flushing = False
     problems = [str(log) for log in take_unreported()]
     problems += [f"records for the stream {one.stream} were not sent" for one in _own_producers() if one._has_pending]
     for problem in problems:
@@ -204,26 +209,55 @@ def _exit_child() -> None:
         os._exit(EXIT_STATUS)
 
 
-def _terminate_child(number: int, _: object) -> None:
-    if is_exiting:
-        # The final flush is running, and may hold a lock that a second flush would need. The process exits after it.
+def _terminate(number: int, _: object) -> None:
+    """Flushes all producers, and then lets the signal end the process as it would without a handler."""
+    global is_terminating, _is_flushing
+    if _is_flushing:
+        # The running flush may hold a lock that a second flush would need. The process exits after it.
+        return
+    is_first, is_terminating = not is_terminating, True
+    interrupted = [one for one in _own_producers() if one._thread == threading.get_ident() and one._loop.is_running()]
+    if interrupted and is_first:
+        # The event loop of these producers continues only when this handler returns.
+        _is_flushing = True
+        for producer in interrupted:
+            producer._loop.call_soon_threadsafe(producer._send_now)
+        threading.Thread(target=_terminate_when_flushed, args=[interrupted], daemon=True).start()
         return
     try:
         _finish()
     finally:
         signal.signal(number, signal.SIG_DFL)
         os.kill(os.getpid(), number)
+        os._exit(128 + number)  # The first process of a container ignores the signal.
+
+
+def _terminate_when_flushed(producers: list[Producer]) -> None:
+    """Repeats SIGTERM once the producers have no pending records, or have stored none for `EXIT_TIMEOUT`."""
+    global _is_flushing
+    stored, deadline = -1, 0.0
+    while not busy.isdisjoint(producers):
+        progress = sum(one._stored for one in producers)
+        if progress != stored:
+            stored, deadline = progress, time.monotonic() + EXIT_TIMEOUT
+        elif time.monotonic() >= deadline:
+            break
+        time.sleep(0.02)
+    _is_flushing = False
+    while True:
+        os.kill(os.getpid(), signal.SIGTERM)
+        time.sleep(0.1)
 
 
 def _reset_after_fork() -> None:
-    global is_exiting, _has_wakeup_pipe
-    is_exiting = False
+    global is_exiting, is_terminating, _is_flushing, _has_wakeup_pipe
+    is_exiting = is_terminating = _is_flushing = False
     if _has_wakeup_pipe:
         # This process's signals must not reach the parent's watcher.
         _has_wakeup_pipe = False
         signal.set_wakeup_fd(-1)
-        if signal.getsignal(signal.SIGTERM) is _terminate_child:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    if signal.getsignal(signal.SIGTERM) is _terminate:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 if hasattr(os, "register_at_fork"):

@@ -165,19 +165,28 @@ class Transport:
         self, method: str, path: str, *, body: bytes | None = None, headers: Mapping[str, str] | None = None,
         is_repeatable: bool = True, wait: float = 0, timeout: float | None = None,
         retry_for: float | None = None, is_background: bool = False, is_streamed: bool = False,
+        deduplicated_for: float = math.inf, uncertain_since: float = math.inf,
     ) -> Response:
         """Returns a response with a status below 400, or raises. Retryable failures are retried for `retry_for`.
 
         `is_repeatable` means that the request is idempotent. `wait` is the duration of a long poll, in seconds.
         A request that `is_background` also retries a failing token function. A request
         that `is_streamed` returns as soon as a successful response starts, and is not retried after that.
+
+        A request is not repeated more than `deduplicated_for` seconds after its first attempt with an unknown outcome.
+        `uncertain_since` is the wall-clock time of such an attempt that the caller has made.
         """
         began = time.monotonic()
         end = began + (self.retry_for if retry_for is None else retry_for)
         timeout = self.timeout if timeout is None else timeout
-        pause, maybe_applied = PAUSE_FIRST, False
+        pause, maybe_applied = PAUSE_FIRST, uncertain_since < math.inf
         token_failing_since = math.inf
         while True:
+            attempted_at = time.time()  # The monotonic clock stops while the machine is suspended.
+            if attempted_at - uncertain_since > deduplicated_for:
+                raise errors.Unreachable(
+                    f"{method} {path.partition('?')[0]} was not confirmed within {deduplicated_for} s, and a later "
+                    "retry could create duplicates; check whether the records are in the stream", "maybe")
             place = self._current
             url = self.urls[place]
             failure: errors.MillraceError
@@ -228,6 +237,8 @@ class Transport:
                 failure = rejection
                 may_repeat = is_repeatable or rejection.applied == "no"
                 goes_elsewhere = status in ELSEWHERE
+            if maybe_applied:
+                uncertain_since = min(uncertain_since, attempted_at)
             now = time.monotonic()
             rest = max(pause * random.uniform(0.5, 1), after or 0)
             if not may_repeat or now + rest >= (min(end, self.stop_retrying_at) if retry_for is None else end):
