@@ -92,6 +92,7 @@ class Cloud:
     def __init__(self) -> None:
         self.resources: dict[str, Resource] = {}
         self.stopped: set[str] = set()
+        self.key_aliases = ["other", "evs/default"]
         self.detached_while_running: list[str] = []
         """The machines from which a mounted disk was detached."""
         self.environment: dict[str, str] = {}
@@ -110,6 +111,8 @@ class Cloud:
                 return {"images": [{"id": "debian"}]}
             case "huaweicloud_dns_nameservers":
                 return {"nameservers": [{"ns_records": [{"address": "192.0.2.1"}]}]}
+            case "huaweicloud_kms_keys":
+                return {"keys": [{"id": f"id-of-{alias}", "key_alias": alias} for alias in self.key_aliases]}
             case "alicloud_instances":
                 return {"instances": [
                     {"name": machine["instance_name"], "private_ip": machine["private_ip"],

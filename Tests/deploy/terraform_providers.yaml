@@ -75,6 +75,7 @@ registry.terraform.io/huaweicloud/huaweicloud:
     interval!: number, timeout!: number, max_retries!: number, max_retries_down: number}
   huaweicloud_elb_member: {pool_id!: string, subnet_id: string, address!: string, protocol_port: number}
   data.huaweicloud_images_image: {name_regex: string, visibility: string, most_recent: bool}
+  data.huaweicloud_kms_keys: {keys=: [{id: string, key_alias: string}]}
   data.huaweicloud_dns_nameservers: {type: string, server_region: string,
     nameservers=: [{ns_records: [{address: string}]}]}
   data.huaweicloud_compute_instances: {name: string, fixed_ip_v4: string, instances=: [{name: string, status: string}]}

@@ -20,6 +20,8 @@ pytestmark = pytest.mark.long
 ZONES = ["a", "b", "c"]
 NEW_PACKAGE = {**PACKAGE, "sha256": "1" * 64}
 NO_CHANGES = Plan("", {})
+PROTECTION = "module.millrace.terraform_data.disk_protection"
+UNENCRYPTED = {"size": 100, "encrypted": False}
 VARIABLES = {
     "region": "nowhere-1", "zones": ZONES, "domain": "streams.example", "certificate_id": "1",
     "clients": ["198.51.100.0/24"], "millrace_package": PACKAGE, "nats_package": PACKAGE}
@@ -55,7 +57,7 @@ MODULES = {
         "huaweicloud_evs_volume", "huaweicloud_compute_instance", ["a"], VARIABLES,
         {**ACCEPTED_EDITS, "backups": 7, "disk": {"size": 200, "type": "SSD"}},
         [*REJECTED_EDITS, ("zones", ["a"], "cannot be converted"),
-         ("disk", {"size": 100, "kms_key": "key"}, "Changing `disk.kms_key` from none to key")])}
+         ("disk", {"size": 100, "kms_key": "key"}, "to key, would destroy the data disk")])}
 
 
 @pytest.fixture(params=MODULES)
@@ -76,13 +78,20 @@ def deploy(directory: Path, cloud: Cloud, module: str, commit: str | None = None
     return workspace
 
 
+def upgrade(workspace: Workspace) -> None:
+    """Switches to the current modules, which may only add the protection of the disks."""
+    workspace.use_modules()
+    plan = workspace.plan()
+    assert plan.error == ""
+    assert plan.changes.items() <= {(f'{PROTECTION}["millrace-{node}"]', "create") for node in (1, 2, 3)}
+
+
 @pytest.mark.parametrize("commit", [PREVIOUS_RELEASE, None], ids=["upgraded", "new"])
 def test_a_cluster_rejects_every_destructive_edit(
         tmp_path: Path, cloud: Cloud, module: str, commit: str | None) -> None:
     types = MODULES[module]
     workspace = deploy(tmp_path, cloud, module, commit)
-    workspace.use_modules()
-    assert workspace.plan() == NO_CHANGES
+    upgrade(workspace)
     for name, value, message in types.rejected:
         assert message in workspace.plan(**{name: value}).error
         targeted = workspace.plan(f"-target={address(types.disk, 3)}", **{name: value})
@@ -112,8 +121,7 @@ def test_a_server_cannot_move_or_become_a_cluster(
         tmp_path: Path, cloud: Cloud, module: str, commit: str | None) -> None:
     zones = MODULES[module].server_zones
     workspace = deploy(tmp_path, cloud, module, commit, zones=zones, nats_package=None)
-    workspace.use_modules()
-    assert workspace.plan() == NO_CHANGES
+    upgrade(workspace)
     assert "curl https://streams.example/v1/streams " in workspace.output("first_steps")
     assert "moving it to d" in workspace.plan(zones=["d", *zones[1:]]).error
     assert "cannot be converted" in workspace.plan(zones=ZONES, nats_package=PACKAGE).error
@@ -124,7 +132,8 @@ def test_a_machine_is_replaced_only_after_it_has_stopped(
         tmp_path: Path, cloud: Cloud, module: str, commit: str | None) -> None:
     types = MODULES[module]
     workspace = deploy(tmp_path, cloud, module, commit)
-    workspace.use_modules()
+    upgrade(workspace)
+    workspace.apply()
     machines, disks = workspace.values(types.machine), workspace.values(types.disk)
     workspace.variables["millrace_package"] = NEW_PACKAGE
     replace = f"-replace={address(types.machine, 2)}"
@@ -143,16 +152,24 @@ def test_a_machine_is_replaced_only_after_it_has_stopped(
     assert "millrace-2 is still running" in workspace.plan(replace).error
 
 
-def test_a_disk_is_destroyed_on_explicit_request(tmp_path: Path, cloud: Cloud, module: str) -> None:
+def test_a_disk_is_destroyed_only_after_its_protection_is_lifted(tmp_path: Path, cloud: Cloud, module: str) -> None:
     types = MODULES[module]
-    workspace = deploy(tmp_path, cloud, module)
+    workspace = deploy(tmp_path, cloud, module, PREVIOUS_RELEASE)
+    upgrade(workspace)
+    workspace.apply()
     replace = f"-replace={address(types.disk, 1)}"
     assert "millrace-1 is still running" in workspace.plan(replace).error
     cloud.stopped.add(workspace.values(types.machine)[0])
+    for arguments in ([replace], ["-destroy"], ["-destroy", f"-target={address(types.disk, 1)}"]):
+        assert "prevent_destroy" in workspace.plan(*arguments).error, arguments
+
+    workspace.check("state", "rm", f'{PROTECTION}["millrace-1"]')
     plan = workspace.plan(replace)
     assert plan.error == ""
+    assert plan.changes[f'{PROTECTION}["millrace-1"]'] == "create"
     assert plan.destroyed(types.disk) == [address(types.disk, 1)]
     assert plan.destroyed(types.machine) == [address(types.machine, 1)]
+    workspace.check("state", "rm", PROTECTION)
     # A rejected edit that is still in the configuration must not prevent the deletion.
     workspace.check("destroy", "-auto-approve", name="prod")
     assert cloud.resources == {}
@@ -168,10 +185,29 @@ def test_invalid_variables_are_rejected(tmp_path: Path, cloud: Cloud, module: st
 
 def test_a_huawei_key_cannot_be_changed_or_removed(tmp_path: Path, cloud: Cloud) -> None:
     workspace = deploy(tmp_path, cloud, "huaweicloud", PREVIOUS_RELEASE, disk={"size": 100, "kms_key": "first"})
-    workspace.use_modules()
-    assert workspace.plan() == NO_CHANGES
+    upgrade(workspace)
     assert "from first to second" in workspace.plan(disk={"size": 100, "kms_key": "second"}).error
-    assert "from first to none" in workspace.plan(disk={"size": 100}).error
+    assert "from first to id-of-evs/default" in workspace.plan(disk={"size": 100}).error
+    assert "from first to none" in workspace.plan(disk=UNENCRYPTED).error
+
+
+def test_a_new_huawei_disk_is_encrypted_unless_that_is_declined(tmp_path: Path, cloud: Cloud) -> None:
+    workspace = Workspace(tmp_path, "huaweicloud", VARIABLES, environment=cloud.environment)
+    cloud.key_aliases = []
+    assert "evs/default does not exist" in workspace.plan().error
+    assert workspace.plan(disk=UNENCRYPTED).error == ""
+    cloud.key_aliases = ["other", "evs/default"]
+    workspace.apply()
+    assert workspace.values("huaweicloud_evs_volume", "kms_id") == 3 * ["id-of-evs/default"]
+    assert "would destroy the data disk" in workspace.plan(disk=UNENCRYPTED).error
+
+
+def test_an_unencrypted_huawei_disk_is_kept_with_a_warning(tmp_path: Path, cloud: Cloud) -> None:
+    workspace = deploy(tmp_path, cloud, "huaweicloud", PREVIOUS_RELEASE)
+    cloud.key_aliases = []
+    upgrade(workspace)
+    assert "are not encrypted" in workspace.check("plan")
+    assert "Warning" not in workspace.check("plan", disk=UNENCRYPTED)
 
 
 def test_a_bucket_is_configured_and_its_prefix_is_granted(tmp_path: Path, cloud: Cloud, module: str) -> None:

@@ -157,7 +157,7 @@ resource "terraform_data" "cluster" {
   }
 }
 
-# The provider cannot take a final snapshot. By default, it keeps the daily snapshots of a deleted disk.
+# By default, the provider keeps the daily snapshots of a deleted disk.
 resource "alicloud_ecs_disk" "node" {
   for_each             = local.nodes
   disk_name            = each.key
@@ -176,6 +176,16 @@ resource "alicloud_ecs_disk" "node" {
     }
   }
   depends_on = [alicloud_ram_role.node, terraform_data.cluster]
+}
+
+# The provider cannot take a final snapshot, so this resource fails any plan that destroys or replaces a data disk.
+# `terraform state rm` lifts the protection until the next apply. See "Delete the deployment" in docs/guides/clouds.md.
+resource "terraform_data" "disk_protection" {
+  for_each         = local.nodes
+  triggers_replace = alicloud_ecs_disk.node[each.key].id
+  lifecycle {
+    prevent_destroy = true
+  }
 }
 
 module "node" {

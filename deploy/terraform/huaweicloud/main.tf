@@ -130,13 +130,32 @@ resource "terraform_data" "cluster" {
   }
 }
 
+# The default key cannot be deleted, so backups stay readable. `terraform destroy` would delete a key of this module.
+data "huaweicloud_kms_keys" "existing" {
+  count = var.disk.encrypted && var.disk.kms_key == null ? 1 : 0
+}
+
+locals {
+  # Only a new disk takes `kms_id` from the configuration, so only a new disk fails if the default key is missing.
+  missing_key = "missing"
+  default_key = one([for key in flatten(data.huaweicloud_kms_keys.existing[*].keys) : key.id if try(key.key_alias, "") == "evs/default"])
+  disk_key    = var.disk.encrypted ? coalesce(var.disk.kms_key, local.default_key, local.missing_key) : null
+}
+
+check "disk_encryption" {
+  assert {
+    condition     = !var.disk.encrypted || alltrue([for disk in huaweicloud_evs_volume.node : coalesce(disk.kms_id, "none") != "none"])
+    error_message = "The existing data disks are not encrypted, and cannot be encrypted in place. Create a new deployment and copy the streams, or set `disk.encrypted` to false to accept this."
+  }
+}
+
 resource "huaweicloud_evs_volume" "node" {
   for_each          = local.nodes
   name              = each.key
   availability_zone = each.value.zone
   volume_type       = var.disk.type
   size              = var.disk.size
-  kms_id            = var.disk.kms_key
+  kms_id            = local.disk_key
   lifecycle {
     ignore_changes = [availability_zone, kms_id]
     postcondition {
@@ -144,11 +163,25 @@ resource "huaweicloud_evs_volume" "node" {
       error_message = "The data disk of ${each.key} is in ${self.availability_zone}, and moving it to ${each.value.zone} would destroy it. Restore the previous `zones` in their previous order, or create a new deployment and copy the streams."
     }
     postcondition {
-      condition     = coalesce(self.kms_id, "none") == coalesce(var.disk.kms_key, "none")
-      error_message = "Changing `disk.kms_key` from ${coalesce(self.kms_id, "none")} to ${coalesce(var.disk.kms_key, "none")} would destroy the data disk of ${each.key}. Restore the previous value, or create a new deployment and copy the streams."
+      condition     = self.kms_id != local.missing_key
+      error_message = "The data disk of ${each.key} cannot be encrypted, because the key evs/default does not exist in ${var.region}. Enable disk encryption once in the EVS console, set `disk.kms_key`, or set `disk.encrypted` to false."
+    }
+    postcondition {
+      condition     = contains([coalesce(local.disk_key, "none"), coalesce(var.disk.kms_key, "none")], coalesce(self.kms_id, "none"))
+      error_message = "Changing `disk.kms_key` or `disk.encrypted`, and thereby the key from ${coalesce(self.kms_id, "none")} to ${coalesce(local.disk_key, "none")}, would destroy the data disk of ${each.key}. Restore the previous value, or create a new deployment and copy the streams."
     }
   }
   depends_on = [huaweicloud_identity_agency.node, terraform_data.cluster]
+}
+
+# The provider cannot take a final snapshot, so this resource fails any plan that destroys or replaces a data disk.
+# `terraform state rm` lifts the protection until the next apply. See "Delete the deployment" in docs/guides/clouds.md.
+resource "terraform_data" "disk_protection" {
+  for_each         = local.nodes
+  triggers_replace = huaweicloud_evs_volume.node[each.key].id
+  lifecycle {
+    prevent_destroy = true
+  }
 }
 
 module "node" {

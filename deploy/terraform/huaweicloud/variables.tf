@@ -59,9 +59,13 @@ variable "instance_type" {
 }
 
 variable "disk" {
-  description = "The size in GiB and the type of each node's data disk. The size can be increased later. The disks are not encrypted unless kms_key is a KMS key ID. The key cannot be added, changed or removed later."
-  type        = object({ size = number, type = optional(string, "GPSSD"), kms_key = optional(string) })
+  description = "The size in GiB and the type of each node's data disk. The size can be increased later. New data disks are encrypted with the key evs/default, unless kms_key is a KMS key ID or encrypted is false. The encryption cannot be changed later."
+  type        = object({ size = number, type = optional(string, "GPSSD"), encrypted = optional(bool, true), kms_key = optional(string) })
   default     = { size = 100 }
+  validation {
+    condition     = var.disk.encrypted || var.disk.kms_key == null
+    error_message = "disk.kms_key has no effect if disk.encrypted is false. Remove one of them."
+  }
 }
 
 variable "backups" {
