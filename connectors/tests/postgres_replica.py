@@ -11,9 +11,17 @@ ITEM = "CREATE TABLE item (id int PRIMARY KEY, n int)"
 
 
 class Replica:
-    """A destination that keeps the last record of each key, and the last state."""
+    """A destination that keeps the last record of each key, and the last state.
 
-    def __init__(self, server, database, **config):
+    With `fills`, it applies snapshot marks and fills in unchanged values, as Millrace does for a table.
+    """
+
+    def __init__(self, server, database, fills=False, **config):
+        self.fills, self._fill = fills, None
+        self.completed = self.filled = 0
+        """The number of complete snapshots, and of filled records since the last one."""
+        self.snapshots = {}
+        """The keys that have a record in each unfinished snapshot."""
         self.server = server
         self.database = database
         self.config = {**server.config(database), "replication": {"method": "cdc", "slot": database}, **config}
@@ -26,7 +34,8 @@ class Replica:
         """Puts all tables that can be read incrementally into the catalog, as they are now."""
         found = host.run("source-postgres", "discover", config=self.config).all("CATALOG")[0]["streams"]
         self.catalog = {"streams": [
-            {"stream": stream, "sync_mode": "incremental", "destination_sync_mode": "append_dedup"}
+            {"stream": stream, "sync_mode": "incremental", "destination_sync_mode": "append_dedup",
+             "millrace": {"snapshots": self.fills, "fills_unchanged": self.fills}}
             for stream in found if "incremental" in stream["supported_sync_modes"]]}
         self.keys = {(stream["stream"]["namespace"], stream["stream"]["name"]):
                      [path[0] for path in stream["stream"]["source_defined_primary_key"]]
@@ -46,22 +55,45 @@ class Replica:
         return result
 
     def take(self, message):
+        trace = message.get("trace", {})
         if message["type"] == "STATE":
+            assert not self._fill
             self.state = [message["state"]]
+        elif trace.get("type") == "UNCHANGED":
+            assert self.fills and not self._fill
+            table, key = stream_of(trace["unchanged"]), trace["unchanged"]["key"]
+            _, previous = self.rows[table][json.dumps([key[column] for column in self.keys[table]])]
+            self._fill = {column: previous[column] for column in trace["unchanged"]["columns"]}
+        elif trace.get("type") == "SNAPSHOT" and self.fills:
+            table = stream_of(trace["snapshot"])
+            if trace["snapshot"]["status"] == "STARTED":
+                self.snapshots[table] = set()
+            else:
+                self.rows[table] = {key: self.rows[table][key] for key in self.snapshots.pop(table)}
+                self.completed, self.filled = self.completed + 1, 0
         elif message["type"] == "RECORD":
             record = message["record"]
+            if self._fill and not record["data"]["_ab_cdc_deleted_at"]:
+                assert self._fill.keys().isdisjoint(record["data"])
+                record["data"].update(self._fill)
+                self._fill, self.filled = None, self.filled + 1
             self.records.append(record["data"])
             table = record["namespace"], record["stream"]
             row = dict(record["data"])
             lsn, _, deleted_at = [row.pop(f"_ab_cdc_{name}") for name in ("lsn", "updated_at", "deleted_at")]
             rows = self.rows.setdefault(table, {})
             key = json.dumps([row[column] for column in self.keys[table]] or sorted(row.items()))
-            if lsn >= rows.get(key, (0,))[0]:
+            self.snapshots.get(table, set()).add(key)
+            if self.fills or lsn >= rows.get(key, (0,))[0]:
                 rows[key] = lsn, None if deleted_at else row
 
     def table(self, name, schema="public"):
         """Returns the current rows, sorted."""
         return ordered(row for _, row in self.rows.get((schema, name), {}).values() if row is not None)
+
+
+def stream_of(trace):
+    return trace["stream_descriptor"]["namespace"], trace["stream_descriptor"]["name"]
 
 
 def ordered(rows):

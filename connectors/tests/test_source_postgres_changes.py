@@ -136,6 +136,7 @@ def test_a_table_without_key_has_each_change_once(server, database, source, repl
 
 
 def test_a_large_value_that_an_update_left_alone_is_in_its_record(source, replica):
+    replica.fills = True
     source.execute('CREATE TABLE page ("id%s" int PRIMARY KEY, visits int, body text, tags text[], gone text)')
     source.execute("ALTER TABLE page ALTER body SET STORAGE EXTERNAL, ALTER tags SET STORAGE EXTERNAL,"
                    " ALTER gone SET STORAGE EXTERNAL")
@@ -278,6 +279,7 @@ def test_a_table_may_have_columns_named_as_a_query_names_its_rows(source, replic
     replica.sync()
     assert replica.table("colours") == table(source, "colours")
     source.execute("UPDATE colours SET r = 255")  # the log leaves the long text out
+    source.execute("ALTER TABLE colours REPLICA IDENTITY FULL")
     replica.sync()
     assert replica.table("colours") == table(source, "colours")
 

@@ -35,7 +35,7 @@ def test_an_oversized_row_is_named_and_can_be_skipped(server, database, source):
     replica = Replica(server, database)
     replica.sync()
     assert len(replica.table("item")) == 2
-    source.execute("UPDATE item SET price = 1")
+    source.execute("ALTER TABLE item REPLICA IDENTITY FULL; UPDATE item SET price = 1")
     replica.config["row_bytes_max"] = 1 << 20
     assert row in config_error(replica)
     replica.config["on_oversized_row"] = "skip"

@@ -260,6 +260,7 @@ def test_changes_under_a_temporary_table_name_arrive(source, replica):
 @pytest.mark.parametrize("other_change", variants(["", ", DROP unused"]))
 def test_changes_before_a_rename_arrive_with_the_new_key_and_their_large_values(
         source, replica, identity, other_change):
+    replica.fills = True
     source.execute(f"{ITEM}; ALTER TABLE item ADD unused int, ADD body text, ALTER body SET STORAGE EXTERNAL,"
                    f" REPLICA IDENTITY {identity}")
     source.execute(f"INSERT INTO item SELECT i, 0, 0, {LARGE} FROM generate_series(1, 2) i")
@@ -282,6 +283,7 @@ def test_changes_before_a_rename_arrive_with_the_new_key_and_their_large_values(
     f"INSERT INTO item VALUES (1, 1, {LARGE})",
 ], ids=["out-of-line key", "full identity only on the root"])
 def test_unchanged_large_values_do_not_become_null(source, replica, schema):
+    replica.fills = True
     source.execute(schema)
     replica.sync()
     for statement in ("UPDATE item SET n = 2", "UPDATE item SET id = '2'"):
@@ -370,7 +372,7 @@ def test_a_restored_database_is_detected(own_server, rows_after, is_promoted):
 
 def test_a_large_value_is_looked_up_only_after_its_transaction_is_visible(own_server):
     server, database = own_server, own_server.create_database()
-    replica = Replica(server, database)
+    replica = Replica(server, database, fills=True)
     with server.connect(database) as source, server.connect(database) as writer:
         source.execute(f"{ITEM}; ALTER TABLE item ADD body text, ALTER body SET STORAGE EXTERNAL")
         replica.sync()

@@ -22,8 +22,8 @@ SCHEMA = """
 CREATE TABLE customers (id int PRIMARY KEY, region text, referrer int);
 CREATE TABLE orders (id int PRIMARY KEY, customer int, status text, amount int, note text);
 CREATE TABLE items (id int PRIMARY KEY, order_id int, quantity int, price float8);
-ALTER TABLE orders ALTER note SET STORAGE EXTERNAL"""
-# Sums of multiples of 0.25 are exact in any order. A long note is stored out of line, so updates omit it from the WAL.
+ALTER TABLE orders ALTER note SET STORAGE EXTERNAL, REPLICA IDENTITY FULL"""
+# Sums of multiples of 0.25 are exact in any order. A long note is stored out of line, so only the old row has it.
 VALUES = {
     "customers": {"id": range(10), "region": ["'north'", "'south'", "'west'"], "referrer": range(10)},
     "orders": {"id": range(40), "customer": range(10), "status": ["'open'", "'paid'"], "amount": range(-5, 30),

@@ -73,11 +73,10 @@ class RowSender:
 
     def record(self, table: SourceTable, data: bytes, emitted_at: int | None = None) -> None:
         """Sends the JSON object `data`. Raises ConfigError if it is oversized and may not be skipped."""
-        size = len(data)
-        if size <= self._unchecked_bytes_max or self._admits(table, data):
+        if self.admits(table, data):
             self._output.record(table.name, data, table.schema, emitted_at)
             self._records += 1
-            self._bytes += size
+            self._bytes += len(data)
 
     def gap(self, table: SourceTable, kind: str, message: str) -> None:
         """Reports that the records of `table` no longer add up to its rows. Only the first gap is sent as a TRACE."""
@@ -86,7 +85,10 @@ class RowSender:
             self._has_sent_gap = True
             self._output.gap(f"{message}.", gap_time_ms())
 
-    def _admits(self, table: SourceTable, data: bytes) -> bool:
+    def admits(self, table: SourceTable, data: bytes) -> bool:
+        """Whether `record` would send `data`. Reports an oversized row in the same way."""
+        if len(data) <= self._unchecked_bytes_max:
+            return True
         row = decode(data.decode())
         key = json_text({name: row.get(name) for name in table.key})
         size = len(data) + len(key) + ENVELOPE_BYTES
@@ -162,6 +164,10 @@ class Checkpoints(RowSender):
 
     def is_outdated(self, table: SourceTable) -> bool:
         return (table.schema, table.name) in self.outdated
+
+    def has_gap(self, table: SourceTable) -> bool:
+        """Whether the stream has a gap, with or without a pending repair."""
+        return self.is_outdated(table) or bool(self._gaps.get((table.schema, table.name)))
 
     def outdate(self, table: SourceTable) -> None:
         """Schedules a new snapshot. Views hold back the stream's changes from the next state on."""

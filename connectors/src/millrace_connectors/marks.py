@@ -1,4 +1,4 @@
-"""Tells the host where snapshots begin and end, and which columns the tables have.
+"""Tells the host where snapshots begin and end, which columns the tables have, and which values a record omits.
 
 See "Snapshots and columns" in connectors/README.md.
 """
@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
-from .protocol import Output, TransientError
+from .protocol import Output, TransientError, encode
 
 Name = tuple[str, str]
 PUBLISH_SECONDS_MIN = 0.25
@@ -43,9 +43,12 @@ class Marks:
 
     def __init__(self, streams: Iterable[tuple[Mapping[str, Any], DeclaredTable]], output: Output) -> None:
         """`streams` are the configured streams with their tables."""
+        streams = list(streams)
         self._keys = {(table.schema, table.name): configured["stream"].get("source_defined_primary_key")
                       for configured, table in streams if (configured.get("millrace") or {}).get("snapshots")}
         self.requested = set(self._keys)
+        self._filled = {(table.schema, table.name) for configured, table in streams
+                        if (configured.get("millrace") or {}).get("fills_unchanged")}
         self.open: set[Name] = set()
         """The streams whose snapshot has started and is not complete."""
         self._output = output
@@ -93,6 +96,20 @@ class Marks:
                 self._published_at = now + min(PUBLISH_SECONDS_MIN + now - self._started_at, PUBLISH_SECONDS_MAX)
         self._unsent.clear()
         self._holds_views = False
+
+    def fills(self, table: DeclaredTable) -> bool:
+        """Whether the host accepts `request_fill` for the stream."""
+        return (table.schema, table.name) in self._filled
+
+    def request_fill(self, table: DeclaredTable, key: str, columns: list[str]) -> None:
+        """Asks the host to copy `columns` from the row with `key` into the stream's next record that is not a delete.
+
+        `key` is a JSON object, and is sent as it is because the host compares its values byte for byte.
+        """
+        self._output.echo(
+            b'{"type":"TRACE","trace":{"type":"UNCHANGED","emitted_at":%d,"unchanged":{"stream_descriptor":%b,"key":%b,'
+            b'"columns":%b}}}' % (time.time_ns() // 1_000_000, encode({"name": table.name, "namespace": table.schema}),
+                                  key.encode(), encode(columns)))
 
     def declare(self, table: DeclaredTable) -> None:
         """Sends the columns of `table` unless the host already has them."""

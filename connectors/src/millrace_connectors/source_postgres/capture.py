@@ -70,6 +70,7 @@ class Capture:
         if self.config["follow"]:
             return self.follow(follow_end)
         self.read_log(replication.written_lsn(self.connection))
+        self.pass_read_rows(self.tables)
         self.finish_snapshots()
         for _ in range(REREAD_ROUNDS_MAX):
             if self.progress.outdated:
@@ -111,6 +112,7 @@ class Capture:
         if known:
             history.verify_position(self.connection, self.config, progress, server)
         progress.keep([table for table in self.tables if self.can_resume(table)])
+        progress.resume_ahead(replication.next_lsn(self.connection))
         self.publish()  # before the slot is created, because the slot's WAL must contain the publication
         slot = replication.Slot(self.connection, self.config["replication"]["slot"])
         fresh = [table for table in self.tables if progress[table] is None]
@@ -178,6 +180,8 @@ class Capture:
     def copy(self, tables: list[Table], deadline: float = float("inf")) -> None:
         for table in tables:
             self.progress.marks.verify_key(table)
+            if self.log:
+                self.log[1].unchanged.close_snapshot()  # it would be older than the copied rows
             copy_table(self.connection, table, self.progress, deadline)
 
     def restart_outdated(self) -> None:
@@ -206,12 +210,20 @@ class Capture:
         copied = self.copied_streams()
         # A copied row can be as new as the WAL's current end.
         self.read_log((replication.durable_lsn if copied else replication.written_lsn)(self.connection))
-        progress.complete_snapshots(copied)
+        self.pass_read_rows(copied)
+        # With a gap that remains, whole rows replace updates indefinitely.
+        progress.complete_snapshots((table.schema, table.name) for table in copied
+                                    if not progress.is_ahead(table) or progress.has_gap(table))
 
-    def copied_streams(self) -> list[tuple]:
+    def pass_read_rows(self, tables: list[Table]) -> None:
+        """Reads the WAL past the whole rows that were sent in place of updates."""
+        if any(self.progress.is_ahead(table) and self.progress.marks.fills(table) for table in tables):
+            self.read_log(replication.durable_lsn(self.connection))
+
+    def copied_streams(self) -> list[Table]:
         """The streams whose marked snapshot only waits for the WAL."""
         waiting = self.progress.marks.open - self.progress.outdated
-        return [(table.schema, table.name) for table in self.tables if (table.schema, table.name) in waiting
+        return [table for table in self.tables if (table.schema, table.name) in waiting
                 and self.progress[table].is_complete and self.fingerprints[table.oid].membership]
 
     def finish_snapshots(self) -> None:
@@ -295,9 +307,16 @@ class Capture:
             settings = self.config["replication"]
             self.log = (LogReader(self.config, settings["slot"], settings["publication"], self.progress.lsn),
                         Changes(self.connection, self.config, self.tables, self.progress, self.output))
-        send_changes(*self.log, self.progress, end, should_stop)
+        reader, changes = self.log
+
+        def between_transactions() -> bool:
+            changes.unchanged.close_snapshot(self.progress.lsn)
+            return should_stop()
+
+        send_changes(reader, changes, self.progress, end, between_transactions)
 
     def close_log(self) -> None:
         if self.log:
             self.log[0].close()
+            self.log[1].unchanged.close()
         self.log = None

@@ -1,10 +1,7 @@
 """Turns the messages of the log into records."""
 from __future__ import annotations
 
-import contextlib
 import time
-
-from psycopg import errors, sql
 
 from ..cdc import change_fields
 from ..protocol import Output, TransientError
@@ -13,12 +10,11 @@ from .catalog import quote
 from .deferred import DeferredRows
 from .fingerprint import compare, current_names
 from .pgoutput import UNCHANGED, Begin, Change, Commit, Relation, Truncate, decode
-from .problems import reject, row_security_problems
 from .progress import Progress, is_visible
 from .replication import value
-from .snapshot import expressions
 from .tables import Table
-from .values import Types, document, string
+from .unchanged import UnchangedValues
+from .values import Types, string
 
 VISIBLE_SECONDS_MAX = 60
 
@@ -37,7 +33,6 @@ class Row:
         self.types = {name: types[column.type] for name, column in zip(names, relation.columns)}
         self.names = [string(name) + ":" for name in self.types]
         self.converters = [type.convert for type in self.types.values()]
-        self.lookups: dict[tuple, str | None] = {}
 
     def members(self, values: list) -> list:
         """The members of the JSON object; without those that are `UNCHANGED`."""
@@ -67,6 +62,7 @@ class Changes:
         self._precedes_copy = False
         self._snapshot = ""
         self._transaction: Begin | None = None
+        self.unchanged = UnchangedValues(connection, config, progress, self._wait_until_visible)
         self.is_in_transaction = False
         self.has_found_missing_changes = False
 
@@ -93,6 +89,7 @@ class Changes:
             self._progress.last_commit = self._transaction.commit_lsn, self._transaction.identifier
             self.is_in_transaction = False
         elif isinstance(message, Relation):
+            self.unchanged.suspect(message.oid)
             if self._relations.get(message.oid, message) != message:
                 self._rows.pop(message.oid, None)
                 self._altered.add(message.oid)
@@ -184,11 +181,14 @@ class Changes:
         if change.old is not None:
             # An out-of-line value is never null, so a null in the old row means that the WAL omits the column.
             new = [old if value is UNCHANGED and old is not None else value for old, value in zip(change.old, new)]
-            if not row.key or row.key_of(change.old) != row.key_of(new):
-                self._delete(row, change, lsn)
+        deletes = change.old is not None and (not row.key or row.key_of(change.old) != row.key_of(new))
         members = row.members(new)
-        if len(members) < len(new):
-            members += self._stored(row, new)
+        is_incomplete = len(members) < len(new)
+        data = self._complete(row, change, new, members, lsn) if is_incomplete else None
+        if deletes:
+            self._delete(row, change, lsn)
+        if is_incomplete:
+            return self._progress.record(row.table, data) if data else None
         if row.key or not row.table.has_deferrable_key:
             return self._record(row, members, lsn, False)
         if row not in self._deferred:
@@ -211,45 +211,28 @@ class Changes:
             self._record(row, members, lsn, True)
 
     def _record(self, row: Row, members: list, lsn: int, is_deleted: bool) -> None:
-        data = "{" + ",".join(members) + change_fields(lsn, self._transaction.committed_at, is_deleted)
-        self._progress.record(row.table, data.encode())
+        self._progress.record(row.table, self._data(members, lsn, is_deleted))
 
-    def _stored(self, row: Row, values: list) -> list:
-        """The members for `UNCHANGED` values, from the table as it is now.
+    def _data(self, members: list, lsn: int, is_deleted: bool = False) -> bytes:
+        return ("{" + ",".join(members) + change_fields(lsn, self._transaction.committed_at, is_deleted)).encode()
 
-        If they have changed again since, that change follows; none if the row is gone, and so does its delete.
-        """
-        missing = tuple(name for name, value in zip(row.types, values) if value is UNCHANGED)
-        if missing not in row.lookups:
-            row.lookups[missing] = self._lookup(row, missing)
-        query, key, found = row.lookups[missing], row.key_of(values), None
-        if query and UNCHANGED not in key:
-            self._wait_until_visible()
-            with contextlib.suppress(errors.DataError):  # the key's type has changed, and this value does not fit it
-                found = value(self._connection, query, key)
-        if found is None:
-            reject(row_security_problems(self._connection, row.table))
-            self._output.warn_once(
-                f"An update of {row.table.title} is sent without the unchanged large values of"
-                f" {', '.join(map(quote, missing))}, because the row was deleted or given another key later. The"
-                " write-ahead log has such values only with REPLICA IDENTITY FULL; see the connector's README")
-        return [document(found)[1:-1]] if found and found != "{}" else []
-
-    def _lookup(self, row: Row, names: tuple) -> str | None:
-        """The query for the columns `names`, with parameters for the key. None if the key no longer exists."""
-        def text(part: sql.Composable) -> str:
-            return part.as_string(self._connection).replace("%", "%%")
-
-        table = row.table
-        if not row.key or not set(row.key_names) <= table.columns.keys():
-            return None
-        # An unknown name belongs to a column that was dropped, or that now has a name which the change lacks.
-        has_unknown = not set(names) <= table.columns.keys()
-        columns = text(expressions({name: type for name, type in table.columns.items()
-                                    if name in names or (has_unknown and name not in row.types)}))
-        key = " AND ".join(f"t.{text(sql.Identifier(name))} = %s" for name in row.key_names)
-        source = ("" if table.is_partitioned else "ONLY ") + text(table.identifier)
-        return f"SELECT row_to_json(r.*)::text FROM (SELECT {columns} FROM {source} t WHERE {key}) r"
+    def _complete(self, row: Row, change: Change, new: list, members: list, lsn: int) -> bytes | None:
+        """The record, if any, for a row with `UNCHANGED` values. Asks the host to fill them in where that is right."""
+        table, key = row.table, row.key_of(new)
+        if not key or UNCHANGED in key or set(row.key_names) != set(table.key):
+            return self._missing(table, f"Rows of {table.title} with large values were updated while it had a different"
+                                        " key or replica identity. These updates are not sent")
+        missing = [name for name, value in zip(row.types, new) if value is UNCHANGED]
+        # An update that moves a row into the publication's row filter arrives as an insert.
+        if not change.is_insert and self.unchanged.can_fill(table, self._transaction):
+            data = self._data(members, lsn)
+            if not self._progress.admits(table, data):
+                return None
+            previous = [value if index in row.key else UNCHANGED for index, value in enumerate(change.old or new)]
+            self._progress.marks.request_fill(table, "{" + ",".join(row.members(previous)) + "}", missing)
+            return data
+        found = self.unchanged.whole_row(table, self._transaction, dict(zip(row.key_names, key)), missing)
+        return found and found[:-1] + change_fields(lsn, self._transaction.committed_at).encode()
 
     def _missing(self, table: Table, message: str) -> None:
         self.has_found_missing_changes = True

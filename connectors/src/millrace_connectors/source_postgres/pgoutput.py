@@ -65,6 +65,7 @@ class Change(NamedTuple):
     old: Optional[list]
     old_is_key: bool
     new: Optional[list]
+    is_insert: bool
 
 
 class Truncate(NamedTuple):
@@ -118,7 +119,7 @@ def decode_change(data: bytes) -> Change:
         old, at = decode_row(data, at + 1)
     if at < len(data):
         new, at = decode_row(data, at + 1)
-    return Change(relation, old, old_is_key, new)
+    return Change(relation, old, old_is_key, new, data[0] == ord("I"))
 
 
 def decode_row(data: bytes, at: int) -> tuple:

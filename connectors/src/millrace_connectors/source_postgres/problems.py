@@ -163,6 +163,17 @@ def full_identity_problems(catalog: Catalog, table: Definition, root: Definition
     yield from write_problems(catalog, table._replace(identity="f"), root)
 
 
+def unchanged_value_problems(catalog: Catalog, table: Table, columns: list[str]) -> Iterator[Problem]:
+    """Asks for REPLICA IDENTITY FULL, except where PostgreSQL would then reject the application's writes."""
+    root = catalog.definitions[table.oid]
+    for part in catalog.tree(root):
+        if part.kind == "r" and part.identity != "f" and not any(
+                write_problems(catalog, part._replace(identity="f"), root)):
+            yield Problem(f"An update of {part.title} cannot be sent, because the write-ahead log omits unchanged large"
+                          f" (TOAST) values of {', '.join(map(quote, columns))}",
+                          f"ALTER TABLE {part.title} REPLICA IDENTITY FULL")
+
+
 def table_problems(connection: Connection, catalog: Catalog, table: Table) -> Iterator[Problem]:
     """The reasons not to capture `table`, whether or not it is in the publication yet."""
     root = catalog.definitions[table.oid]

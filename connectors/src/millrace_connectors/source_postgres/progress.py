@@ -19,6 +19,8 @@ class StreamProgress:
 
     `fingerprint` describes the table as it was at or before the saved WAL position, and is None in the states of older
     versions. `partitions` restricts a running snapshot to partitions that were attached.
+
+    Before the position `ahead_until`, the host may have rows that were read from the table and are newer than the log.
     """
 
     def __init__(self, lsn: int, oid: int | None = None):
@@ -30,6 +32,7 @@ class StreamProgress:
         self.seen_until = 0
         self.fingerprint: Fingerprint | None = None
         self.partitions: list[int] = []
+        self.ahead_until = 0
 
     @classmethod
     def from_state(cls, state: dict) -> StreamProgress:
@@ -117,8 +120,19 @@ class Progress(Checkpoints):
         for name, stream in self._streams.items():
             stream.oid = oids[name]
 
+    def is_ahead(self, table: Table) -> bool:
+        return self[table].ahead_until > self.lsn
+
+    def resume_ahead(self, lsn: int) -> None:
+        """Takes `lsn`, the end of the WAL, as the time of the rows that an earlier run has read ahead of the log."""
+        ahead = self.saved_position.get("ahead")  # older versions did not save which tables they had read from
+        for stream in self._streams.values():
+            if ahead is None or stream.oid in ahead:
+                stream.ahead_until = lsn
+
     def position_state(self) -> dict:
         return {"lsn": format_lsn(self.lsn), "server": self.server,
+                "ahead": [stream.oid for stream in self._streams.values() if stream.ahead_until > self.lsn],
                 "last_commit": {"lsn": format_lsn(self.last_commit[0]), "transaction": self.last_commit[1]}}
 
     def stream_states(self) -> list:

@@ -34,10 +34,15 @@ def written_lsn(connection) -> int:
     return parse_lsn(value(connection, "SELECT pg_current_wal_flush_lsn()::text"))
 
 
-def durable_lsn(connection) -> int:
-    """The current end of the WAL, including asynchronous commits. Waits until a crash can no longer undo it."""
+def next_lsn(connection) -> int:
+    """The current end of the WAL, including asynchronous commits. A reader of the log reaches it soon."""
     # Assigning a transaction ID forces a commit record, which makes the WAL writer flush everything before it.
-    lsn = parse_lsn(value(connection, "SELECT pg_current_wal_insert_lsn()::text, txid_current()"))
+    return parse_lsn(value(connection, "SELECT pg_current_wal_insert_lsn()::text, txid_current()"))
+
+
+def durable_lsn(connection) -> int:
+    """Returns `next_lsn` when a crash can no longer undo it."""
+    lsn = next_lsn(connection)
     while written_lsn(connection) < lsn:
         time.sleep(0.01)
     return lsn

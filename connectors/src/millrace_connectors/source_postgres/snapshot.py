@@ -13,7 +13,7 @@ from ..cdc import change_fields
 from .connection import reading
 from .problems import reject, row_security_problems
 from .progress import Progress, StreamProgress
-from .replication import parse_lsn, value
+from .replication import next_lsn, parse_lsn, value
 from .tables import Table
 from .values import Type
 
@@ -75,6 +75,8 @@ def copy_table(connection, table: Table, progress: Progress, deadline: float = m
             connection.execute("SET LOCAL enable_sort = off")  # the key's index has the order
             count, size, last = copy_rows(connection, table, stream, progress, limit)
         stream.is_complete = count < limit
+        if stream.is_complete:
+            stream.ahead_until = next_lsn(connection)
         if last:
             stream.key = fields(last)
         progress.send()
