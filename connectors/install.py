@@ -33,6 +33,8 @@ TYPE_MARKER = "millrace-type"
 TYPE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._~-]{0,249}")
 NO_TELEMETRY = {"DO_NOT_TRACK": "true", "SCARF_NO_ANALYTICS": "true"}  # some libraries ignore the value "1"
 INHERITED_VARIABLES = ("PATH", "HOME", "LANG", "TZ")  # the variables that the server passes to a connector
+EXTRAS = {"source-kafka": "[kafka]", "destination-kafka": "[kafka]", "destination-parquet": "[parquet]"}
+"""The optional dependencies in pyproject.toml that an included connector needs."""
 PYTHON_MIN = (3, 9)
 OTHER_PYTHON = "choose another interpreter with --python, such as --python python3.11"
 SPEC_SECONDS_MAX = 120
@@ -200,7 +202,7 @@ def install_package(environment: Path, connector: str, version: str) -> importli
     with tempfile.TemporaryDirectory() as copy:
         requirement = connector
         if connector in included_connectors():
-            requirement = copy  # the build writes into the source directory
+            requirement = copy + EXTRAS.get(connector, "")  # the build writes into the source directory
             shutil.copytree(SOURCES / "src/millrace_connectors", Path(copy, "src/millrace_connectors"))
             for name in ("pyproject.toml", "README.md"):
                 shutil.copyfile(SOURCES / name, Path(copy, name))
