@@ -10,7 +10,7 @@ from .. import protocol
 from ..destination import Destination
 from ..protocol import Output
 from ..values import quoted
-from .store import PostgresStore, connect, ensure_schema, explain
+from .store import PostgresStore, apply_settings, connect, ensure_schema, explain
 
 
 class DestinationPostgres(Destination):
@@ -20,6 +20,7 @@ class DestinationPostgres(Destination):
         """Makes a table in the schema and takes it back."""
         try:
             with connect(config) as connection:
+                apply_settings(connection)
                 ensure_schema(connection, config["schema"])
                 connection.execute(f"CREATE TABLE {quoted(config['schema'], '_airbyte_check')} ()")
                 connection.rollback()

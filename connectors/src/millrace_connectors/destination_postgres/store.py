@@ -22,7 +22,9 @@ SYSTEM_STATES = ("XX", "42P06", "42P07", "42701", "42710")
 # Invalid values, violated constraints, oversized rows or keys, and exceptions that a trigger raises.
 RECORD_STATES = ("22", "23", "54000", "P0001")
 # Replacing a large table, or waiting for the host, can take longer than any timeout that suits an application.
-TIMEOUTS = ["statement_timeout", "transaction_timeout", "idle_in_transaction_session_timeout", "idle_session_timeout"]
+SETTINGS = {"statement_timeout": "0", "transaction_timeout": "0", "idle_in_transaction_session_timeout": "0",
+            "lock_timeout": f"{WAIT_SECONDS_MAX}s", "standard_conforming_strings": "on", "DateStyle": "ISO",
+            "jit": "off"}
 
 
 def connect(config: dict) -> psycopg.Connection:
@@ -32,15 +34,22 @@ def connect(config: dict) -> psycopg.Connection:
         connect_timeout=20, application_name="destination-postgres", client_encoding="UTF8", prepare_threshold=None,
         # A server that vanished without a word is noticed after a minute.
         keepalives_idle=30, keepalives_interval=10, keepalives_count=3, tcp_user_timeout=60_000)
-    connection.execute("SELECT set_config(name, '0', false) FROM pg_settings WHERE name = ANY(%s)", [TIMEOUTS])
-    connection.execute(f"SET lock_timeout = '{WAIT_SECONDS_MAX}s'; SET standard_conforming_strings = on;"
-                       " SET default_transaction_isolation = 'read committed'; SET DateStyle = ISO; SET jit = off")
+    connection.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
+    # Every other setting is local to a transaction, because a pooler hands its sessions to other clients.
+    connection.execute("SELECT set_config('idle_session_timeout', '0', false) WHERE pg_backend_pid() = %s"
+                       " AND current_setting('idle_session_timeout', true) <> '0'", [connection.info.backend_pid])
     is_standby = connection.execute("SELECT pg_is_in_recovery()").fetchone()[0]
     connection.commit()
     if is_standby:  # not a ConfigError, because a failover may be in progress
         connection.close()
         raise ConnectorError(f"the server at {config['host']} is a read-only standby. Set 'host' to the primary")
     return connection
+
+
+def apply_settings(connection: psycopg.Connection) -> None:
+    """Starts a transaction with `SETTINGS`, except those that the server is too old to have."""
+    connection.execute("SELECT set_config(name, wanted, true) FROM unnest(%s::text[], %s::text[]) s (name, wanted)"
+                       " WHERE current_setting(name, true) IS NOT NULL", [list(SETTINGS), list(SETTINGS.values())])
 
 
 def explain(error: psycopg.Error) -> ConnectorError:
@@ -84,6 +93,7 @@ class PostgresStore(SQLStore):
     def begin(self, streams: list, writes: bool) -> None:
         if self.connection is None:
             self.connection = connect(self.config)
+        apply_settings(self.connection)
         for place in sorted(map(self.place_of, streams)):
             self.connection.execute("SELECT pg_advisory_xact_lock(%s)", [int(digest(quoted(*place))[:15], 16)])
 

@@ -27,7 +27,7 @@ AND strpos(given._airbyte_raw_id, '-') - 1 BETWEEN 1 AND {SHARD_DIGITS_MAX}
 AND split_part(stored._airbyte_raw_id, '-', 1) <> split_part(given._airbyte_raw_id, '-', 1))"""
 IS_DELETE = "given._airbyte_generation_id IS NULL"  # how the temporary table marks a delete
 # These settings change the text of values, and therefore their hashes.
-TEXT_SETTINGS = "SELECT " + ", ".join(f"current_setting('{name}')" for name in (
+TEXT_SETTINGS = "SELECT pg_backend_pid(), " + ", ".join(f"current_setting('{name}')" for name in (
     "TimeZone", "IntervalStyle", "extra_float_digits", "bytea_output", "lc_monetary"))
 INDEXES = "SELECT relname FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid WHERE indrelid = %s::regclass"
 LACKS_IDENTITY = """
@@ -48,7 +48,8 @@ class PostgresTable(Table):
         self.batch = ("pg_temp", f"_airbyte_batch_{number}")
         self.batch_columns: list | None = None
         self.expects_new = True
-        [settings] = self.query(TEXT_SETTINGS)
+        [(pid, *settings)] = self.query(TEXT_SETTINGS)
+        self.shares_session = pid != connection.info.backend_pid  # a pooler announces a process ID of its own
         self.hash_format = " ".join([str(connection.info.server_version // 10000), *settings])
         super().__init__(*stream_and_names)
 
@@ -203,10 +204,11 @@ class PostgresTable(Table):
 
     def clear_batch(self) -> None:
         """The temporary table is empty at the begin of each transaction; it must have the columns of the other."""
-        if self.batch_columns != list(self.columns.items()):
+        if self.shares_session or self.batch_columns != list(self.columns.items()):
             self.execute(f"DROP TABLE IF EXISTS {quoted(*self.batch)}")
             names = ", ".join([*BOOKKEEPING, *map(quoted, self.columns)])
-            self.execute(f"CREATE TEMPORARY TABLE {quoted(*self.batch)} ON COMMIT DELETE ROWS"
+            self.execute(f"CREATE TEMPORARY TABLE {quoted(*self.batch)} ON COMMIT"
+                         f" {'DROP' if self.shares_session else 'DELETE ROWS'}"
                          f" AS SELECT {names} FROM {quoted(*self.current)} WITH NO DATA")
             self.batch_columns = list(self.columns.items())
 

@@ -71,11 +71,13 @@ class SourcePostgres(Connector):
                                                 configured["stream"]["name"]))
                            for configured in catalog["streams"]]
                 check_queried_streams(connection, config, streams, state, output)
-                for configured, table in streams:
-                    output.stream_status(table.name, table.schema, "STARTED")
-                    if configured["sync_mode"] == "full_refresh":
+            for configured, table in streams:
+                output.stream_status(table.name, table.schema, "STARTED")
+                if configured["sync_mode"] == "full_refresh":
+                    with connect(config) as connection:
                         read_all(connection, table, RowSender(config, output))
-                    elif config["replication"]["method"] == "cursor":
+                elif config["replication"]["method"] == "cursor":
+                    with connect(config) as connection:
                         read_since(connection, table, configured, state, RowSender(config, output), output)
             captured = [table for configured, table in streams if configured["sync_mode"] == "incremental"]
             if captured and config["replication"]["method"] == "cdc":

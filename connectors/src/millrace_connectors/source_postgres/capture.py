@@ -63,7 +63,8 @@ class Capture:
 
     def run(self) -> None:
         self.prepare()
-        follow_end = self.progress.lsn + (self.config["follow_megabytes_max"] << 20)
+        megabytes = replication.follow_megabytes(self.connection, self.config["follow_megabytes_max"])
+        follow_end = self.progress.lsn + (megabytes << 20)
         self.progress.send()  # before any record, so that a host that keeps records also gets their deletes
         self.copy(self.copying_tables())
         self.reconcile()

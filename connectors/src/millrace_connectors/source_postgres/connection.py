@@ -23,8 +23,7 @@ SETTINGS = {
     # While the host takes nothing, nobody answers the server; yet its shutdown waits for an answer.
     "wal_sender_timeout": "5min",
     # A reader that was killed gives up its place at once, one whose machine died soon.
-    "client_connection_check_interval": "1000", "tcp_keepalives_idle": "10", "tcp_keepalives_interval": "5",
-    "tcp_keepalives_count": "3",
+    "tcp_keepalives_idle": "10", "tcp_keepalives_interval": "5", "tcp_keepalives_count": "3",
 }
 ENCODING_ADVICE = ("A text value cannot be converted to UTF-8. Correct the value. If it was written after the initial"
                    " snapshot began, it remains in the write-ahead log, so also refresh all streams (:reset).")
@@ -43,19 +42,49 @@ CONFIG_TEXTS = {
 
 
 def connect(config: dict, **options) -> psycopg.Connection:
-    """A connection that commits each statement and writes values as values.py expects them."""
-    connection = psycopg.connect(
+    """A connection that commits each statement and writes values as values.py expects them.
+
+    A pooler hands its sessions to other clients, so there the connection is one transaction with local settings.
+    """
+    connection = open_connection(config, **options)
+    if connection.info.server_version < VERSION_MIN:
+        raise ConfigError(f"PostgreSQL {VERSION_MIN // 10000} or later is required")
+    is_pooled = is_behind_pooler(connection, config)
+    if is_pooled and config["replication"]["method"] == "cdc":
+        connection.close()
+        raise ConfigError(f"{config['host']}:{config['port']} is a connection pooler, but change data capture requires"
+                          " a direct connection. Set 'host' and 'port' to those of PostgreSQL itself")
+    if is_pooled:
+        connection.prepare_threshold = None
+        connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+    apply = ("SELECT set_config(name, wanted, %s) FROM pg_settings"  # older servers lack some
+             " JOIN unnest(%s::text[], %s::text[]) s (wanted_name, wanted) ON name = wanted_name")
+    connection.execute(apply, [is_pooled, list(SETTINGS), list(SETTINGS.values())])
+    if not is_pooled:
+        with contextlib.suppress(psycopg.errors.InvalidParameterValue):  # a server on Windows accepts only 0
+            connection.execute(apply, [False, ["client_connection_check_interval"], ["1000"]])
+    return connection
+
+
+def open_connection(config: dict, **options) -> psycopg.Connection:
+    return psycopg.connect(
         host=config["host"], port=config["port"], dbname=config["database"], user=config["username"],
         password=config.get("password"), sslmode=config["ssl_mode"], sslrootcert=config.get("ssl_root_certificate"),
         connect_timeout=20, application_name="source-postgres", keepalives_idle=30, autocommit=True,
         **options)
-    if connection.info.server_version < VERSION_MIN:
-        raise ConfigError(f"PostgreSQL {VERSION_MIN // 10000} or later is required")
-    connection.execute(  # older servers lack some
-        "SELECT set_config(name, wanted, false) FROM pg_settings"
-        " JOIN unnest(%s::text[], %s::text[]) s (wanted_name, wanted) ON name = wanted_name",
-        [list(SETTINGS), list(SETTINGS.values())])
-    return connection
+
+
+def is_behind_pooler(connection: psycopg.Connection, config: dict) -> bool:
+    """Poolers and proxies announce a process ID of their own. Only a proxy passes any startup option to the server."""
+    if connection.execute("SELECT pg_backend_pid()").fetchone() == (connection.info.backend_pid,):
+        return False
+    try:
+        with open_connection(config, options=f"{connection.info.options} -c millrace.probe=on".strip()) as probe:
+            return probe.execute("SELECT current_setting('millrace.probe', true)").fetchone() != ("on",)
+    except psycopg.OperationalError as error:
+        if "support" not in str(error):  # PgBouncer: "unsupported startup parameter"
+            raise
+        return True
 
 
 @contextlib.contextmanager

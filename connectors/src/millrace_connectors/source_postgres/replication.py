@@ -65,6 +65,13 @@ def settled_lsn(connection, output: Output) -> int:
     return lsn
 
 
+def follow_megabytes(connection, configured: int) -> int:
+    """How much WAL a run may follow. The slot advances only between runs, and must stay within the server's limit."""
+    limit = value(connection, "SELECT setting::int FROM pg_settings WHERE name = 'max_slot_wal_keep_size'")
+    # A slot also retains the WAL since the last checkpoint or so before its position, and the next run starts late.
+    return configured if limit < 0 else min(configured, max(1, limit // 4))
+
+
 def check_server(connection, slot: str) -> None:
     """Raises ConfigError if the server or the user cannot do logical decoding."""
     if value(connection, "SELECT pg_is_in_recovery()"):
@@ -117,7 +124,8 @@ class Slot:
 
     def create(self, connection, output: Output) -> None:
         output.log("INFO", f"creating the replication slot '{self.name}'; this waits for open transactions to finish")
-        connection.execute("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", [self.name])
+        failover = ", failover => true" if connection.info.server_version >= 170000 else ""
+        connection.execute(f"SELECT pg_create_logical_replication_slot(%s, 'pgoutput'{failover})", [self.name])
 
     def require(self, lsn: int) -> None:
         """Raises ConfigError unless the slot still has all changes from `lsn` on."""
