@@ -54,7 +54,8 @@ info:
     **Browsers.** Except for SQL statements, the server never accepts form content types
     (`application/x-www-form-urlencoded` and `multipart/form-data`). It rejects cross-origin requests unless the `Origin`
     matches an entry of `--cors-origins`, such as `https://app.example.com` or `https://*.example.com`. While
-    authentication is off, it also rejects requests whose `Host` is not a loopback name or address.
+    authentication is off, it also rejects requests whose `Host` is not a loopback name or address, and does not match
+    `--allowed-hosts`. With `--insecure`, it accepts every IP address too.
 
     **Authentication.** Once you [create the first token](#/paths/~1v1~1tokens~1{token}/put), requests must include the
     header `Authorization: Bearer mr_…`. A missing or invalid token returns 401 `unauthenticated`. A request outside the
@@ -380,10 +381,13 @@ paths:
         or SQL statement returns them. Offsets do not change, and later records with the key are kept. The bytes are
         removed in the background; get the erasure to see when that is done. After a 503, repeat the request.
 
-        Without `cascade`, other streams and resources are not changed. `copies` lists those that may hold the data. The
-        stream of a view and the system streams return 403. The audit log records the request, but not the key.
+        The erasure cascades through the pipeline, unless `cascade` is false. `copies` lists the places that may still hold
+        the data. The stream of a view and the system streams return 403. The audit log records the request, but not the key.
 
-        With `cascade`, the token also needs `streams:erase` for each stream, table and view in the `plan`,
+        A view whose affected rows cannot be listed appends its current rows to its stream again, and erases all of its
+        earlier changes. The request waits for up to five minutes while a view makes progress.
+
+        For a cascade, the token also needs `streams:erase` for each stream, table and view in the `plan`,
         `queries:manage` for each query, `subscriptions:manage` for each subscription, and `connectors:admin` if there is a
         connector. If a scope is missing, or the pipeline has more than 1,000 resources, the response is 403 and nothing
         is changed. A cascade that has failed stays in the state `removing` until a request with the same keys succeeds.
@@ -405,7 +409,7 @@ paths:
                     dead letters, the rows of included destinations in the mode `append_dedup`, the journals of connectors,
                     and the stored responses and failure reasons of subscriptions.
                   type: boolean
-                  x-default: false
+                  x-default: true
                 key: { description: The record key. It is compared byte by byte., type: string, minLength: 1 }
                 keys: { description: Several record keys., type: array, minItems: 1, maxItems: 1000, items: { type: string, minLength: 1 } }
                 key_base64:
@@ -429,7 +433,7 @@ paths:
                     description: False if `records` is a lower bound, because counting stops after 1 GiB or 10 seconds.
                     type: boolean
                   plan:
-                    description: With `cascade`, every resource that is changed, beginning with this stream.
+                    description: For a cascade, every resource that is changed, beginning with this stream.
                     type: array
                     items: { $ref: "#/components/schemas/CascadePart" }
                   copies:
@@ -476,6 +480,29 @@ paths:
         "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
+  /v1/streams/{stream}/erasures:dismiss:
+    parameters:
+      - $ref: "#/components/parameters/stream"
+    post:
+      operationId: dismissErasureCopies
+      security: [{ token: [streams:erase] }]
+      tags: [streams]
+      summary: Dismiss the copies of an erasure
+      description: |
+        Removes the `copies` of an erasure from its status and from the problem `erasure_incomplete`. Send this request
+        after you have erased those copies yourself, or have decided to keep them. No data is erased. For the erasure of
+        a view's rows, use the name of the view.
+      parameters:
+        - name: erasure
+          in: query
+          description: The ID of the erasure. Without it, the copies of all erasures of the stream are dismissed.
+          schema: { $ref: "#/components/schemas/UInt64" }
+      responses:
+        "204": { description: The copies are dismissed. }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
+
   /v1/streams/{stream}/erasures/{erasure}:
     parameters:
       - $ref: "#/components/parameters/stream"
@@ -491,8 +518,8 @@ paths:
       summary: Get an erasure
       description: |
         A stream removes erased records in order. Any ID before the last 32 completed erasures is therefore reported as
-        `done`, with a `warning` and without its times and key count, unless it began a cascade that still has unfinished
-        parts. IDs are request times, so one from more than a minute before the stream's creation gets a 404. The status
+        `done`, with a `warning` and without its times and key count, unless it still has `copies` or unfinished parts of a
+        cascade. IDs are request times, so one from more than a minute before the stream's creation gets a 404. The status
         stays available for `erasure-list-age` if the stream is deleted or expires.
       responses:
         "200":
@@ -2094,8 +2121,8 @@ paths:
       tags: [views]
       summary: Get an erasure of rows
       description: |
-        The erasure is `done` once its bytes have left the state, the journal and the stream of the view. Any ID before
-        the last 32 completed ones is reported as `done`, with a `warning` and without times and `key_count`. An ID from
+        The erasure is `done` once its bytes have left the state, the journal and the stream of the view, and it has no
+        `copies`. Any ID before the last 32 completed ones is reported as `done`, with a `warning` and without times and `key_count`. An ID from
         more than a minute before the view's creation gets a 404. If the view is deleted, its unfinished and recent erasures
         stay available for `erasure-list-age`, with `stream_deleted`. The unfinished ones are then `incomplete`.
       responses:
@@ -2125,7 +2152,8 @@ paths:
         `include_key=true` to get their keys too.
 
         A view that is not running returns its last committed rows. The response then has `Millrace-View-State`, and a
-        SQL statement over the view has a warning.
+        SQL statement over the view has a warning. Reads wait until the view has applied every erasure. They return 409 if
+        the view, or a view that it reads, is paused or has failed and cannot apply an erasure.
 
         With `live=sse`, `live=ndjson` or `Accept: text/event-stream`, the response has all current rows and then every
         later change, with no gap. To keep a copy of the view, handle these events:
@@ -4401,20 +4429,53 @@ paths:
       description: |
         Deletes the token. Within one second, every node rejects the token and ends the streaming requests that use it.
 
-        Revoking the last token with the scope `admin` returns 409 `last_admin` unless you set `force=true`. If no
-        tokens remain, a server that is reachable only from its own machine stops requiring authentication.
+        The webhooks and destinations that the token created, or whose URL or `config` it has ever changed, are paused
+        unless you set `hand_over_to`. Each then has `revoked_token` and the problem `token_revoked` until it is resumed.
+        The revocation is added to the erasure list, so that a restore can repeat it.
+
+        Revoking the last token with the scope `admin` returns 409 `last_admin` unless you set `force=true`. The server
+        keeps requiring authentication even if no token remains, unless you set `disable_authentication=true`.
       parameters:
         - $ref: "#/components/parameters/ifMatchToken"
         - name: force
           in: query
           description: Revoke the token even if it is the last one with the scope `admin`.
           schema: { type: boolean, default: false }
+        - name: hand_over_to
+          in: query
+          description: Another existing token, under which the webhooks and destinations keep running.
+          schema: { $ref: "#/components/schemas/Name" }
+        - name: disable_authentication
+          in: query
+          description: |
+            Turns authentication off, and implies `force`. The token must be the last one. The server must have neither
+            `admin-token-file` nor JWT settings, and must listen on loopback or have `insecure`.
+          schema: { type: boolean, default: false }
       responses:
-        "204": { description: The token was revoked. }
+        "200":
+          description: The token was revoked, and its webhooks and destinations were paused or handed over.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [count]
+                properties:
+                  count: { description: The number of these webhooks and destinations., type: integer, minimum: 0 }
+                  paused:
+                    description: Up to 1,000 of them. Absent with `hand_over_to`.
+                    type: array
+                    items: { $ref: "#/components/schemas/TokenResource" }
+                  handed_over:
+                    description: Up to 1,000 of them. Present only with `hand_over_to`.
+                    type: array
+                    items: { $ref: "#/components/schemas/TokenResource" }
+              example: { count: 1, paused: [{ type: subscription, name: billing }] }
+        "204": { description: The token was revoked. It had configured no webhook or destination. }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
         "412": { $ref: "#/components/responses/Problem" }
+        "422": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
   /v1/tokens/{token}/resources:
@@ -4641,8 +4702,9 @@ paths:
         `Authorization` header. Your backend requests the ticket with its own token and passes the returned `url` to the
         web page.
 
-        A ticket opens one connection. After that, it is valid for one day, but only for reconnecting with a
-        `Last-Event-ID` that was received with the same ticket. Browsers send that header automatically. The ticket
+        A ticket opens one connection. After that, it is valid only for reconnecting with a `Last-Event-ID` that was
+        received with the same ticket. Browsers send that header automatically. Less than an hour after `expires_at`, a
+        live read ends and a reconnect gets 401. The ticket
         becomes invalid when the token that created it expires or is revoked. If the page has a different origin, add
         that origin to `--cors-origins`.
 
@@ -4673,7 +4735,9 @@ paths:
                     A SQL condition of up to 2,048 bytes that restricts every read with the ticket, such as
                     `user = 'ada'`. The reader's own `where` and `select`, and their errors and warnings, see only the
                     records or rows that match it. It is signed but not encrypted. It requires authentication to be on.
-                    The limit includes the values of its parameters.
+                    The limit includes the values of its parameters. A value takes the type of what it is compared with,
+                    and a mismatch that cannot be converted hides the record or row. `LIKE` is case-sensitive, and a
+                    parameter or column that is only a part of a pattern has no wildcards.
                   type: string
                   minLength: 1
                 sql:
@@ -4851,9 +4915,10 @@ paths:
       tags: [operation]
       summary: Export the erasure list
       description: |
-        Returns the erasures of the last `erasure-list-age` (400 days), including those of deleted streams. Pass the
-        document to `millrace restore --erasure-list`, which repeats the erasures that were made after its backup. The
-        list has hashes in place of the keys. These can confirm a guessed key, so protect the list like a backup.
+        Returns the erasures and token revocations of the last `erasure-list-age` (400 days), including the erasures of
+        deleted streams. Pass the document to `millrace restore --erasure-list`, which repeats those that were made after
+        its backup. The list has hashes in place of the keys. These can confirm a guessed key, so protect the list like
+        a backup.
       responses:
         "200":
           description: The erasure list.
@@ -4872,6 +4937,9 @@ paths:
         Their records are unreadable on every node once the request returns. Records that were appended after an erasure
         are kept. Sending a list again is harmless.
 
+        Revocations are repeated too. The restored token stays listed, but is expired and has no secrets. Its webhooks and
+        destinations are paused or handed over.
+
         A corrupt list, or the list of another store, returns 400 and changes nothing. If a stream cannot take all of its
         erasures at once, the response is `catalog_full`. Send the list again when the pending erasures are done.
       requestBody:
@@ -4888,7 +4956,7 @@ paths:
                 type: object
                 required: [applied, warnings]
                 properties:
-                  applied: { description: The number of erasures that this request added., type: integer, minimum: 0 }
+                  applied: { description: The number of erasures and revocations that this request added., type: integer, minimum: 0 }
                   warnings:
                     description: "The remaining steps, such as those for views and queries whose state can still have the keys."
                     type: array
@@ -5066,7 +5134,8 @@ components:
       scheme: bearer
       description: |
         A token created with `/v1/tokens`, or a JWT from an issuer that the server is configured to trust.
-        Authentication is required once a token exists. A client that cannot send a bearer token can send it as the
+        Authentication is required once the store has had a token, `admin-token-file` or JWT settings. A JWT gets the scope
+        `admin` only through `jwt-scope-map`. A client that cannot send a bearer token can send it as the
         password of HTTP Basic authentication, with any user name. The server never sends a Basic challenge.
 
         Each operation lists the scope that it requires. If it lists several scopes, any one of them is sufficient, and
@@ -5398,7 +5467,8 @@ components:
       in: query
       description: |
         The expected incarnation of the stream. If the stream has a different incarnation, the server returns 410
-        `stream_replaced`. With this parameter, a page that ends before the tail can be cached indefinitely.
+        `stream_replaced`. With this parameter, a page that ends before the tail can be cached for an hour
+        (`Cache-Control` has `max-age=3600`).
       schema: { $ref: "#/components/schemas/UInt64" }
     live:
       name: live
@@ -5828,8 +5898,9 @@ components:
         state:
           description: >-
             The records are unreadable in every state. `done` means that their bytes are removed too, unless
-            `warning` says otherwise. `incomplete` is final, and means that a stream or another part of the cascade was deleted before its removal was
-            confirmed, or before the cascade had reached every resource. `warning` and `waiting_for` say what can remain.
+            `warning` says otherwise, and that no copy is known. `incomplete` means that `copies` remain, until they are
+            erased or dismissed. It is final if a stream or another part of the cascade was deleted before its removal was
+            confirmed, or before the cascade had reached every resource. `warning` and `waiting_for` then say what can remain.
           anyOf: [{ enum: [removing, done, incomplete] }, { type: string }]
         stream_deleted: { description: Present if the stream has been deleted or has expired., type: boolean }
         key_count: { type: integer, minimum: 1 }
@@ -5848,6 +5919,13 @@ components:
             or a restore brought back a resource that the erasure had not reached.
             Also present if the ID is no longer listed.
           type: string
+        copies:
+          description: |
+            The known copies that this erasure does not remove. A copy disappears when its resource is deleted, when a later
+            erasure of the same keys covers it, or when it is dismissed. Webhooks, consumers, sources, caches and backups
+            are not listed.
+          type: array
+          items: { $ref: "#/components/schemas/KnownCopy" }
         readers_behind:
           description: |
             Up to 100 readers that have not settled a record that deletes one of the keys. Such records stay readable
@@ -5860,6 +5938,12 @@ components:
             ended. Delete the rows of the keys in their copies yourself. Absent if there are none.
           type: array
           items: { $ref: "#/components/schemas/ErasureReader" }
+    KnownCopy:
+      type: object
+      required: [type]
+      properties:
+        type: { anyOf: [{ enum: [stream, view, query, connector, other] }, { type: string }] }
+        name: { description: "Absent for `other`, and if the token cannot see the resource.", type: string }
     ErasureReader:
       type: object
       required: [type]
@@ -5895,8 +5979,9 @@ components:
       required: [type, name, incarnation, created_at, restore, id, requested_at, ends, hashes, checksum]
       additionalProperties: true
       properties:
-        type: { description: "The type of the resource: `stream`, `table`, `view` or `query`.", type: string }
+        type: { description: "The type of the resource: `stream`, `table`, `view` or `query`, or `token` for a revocation.", type: string }
         name: { description: The name of the resource., type: string }
+        successor: { description: "For a revocation with `hand_over_to`, the name of that token.", type: string }
         incarnation: { $ref: "#/components/schemas/UInt64" }
         created_at: { description: When the resource was created., type: string }
         input_name: { description: "For an erasure in a state, the input stream, to which `restore` and `ends` refer.", type: string }
@@ -5906,7 +5991,7 @@ components:
         id: { $ref: "#/components/schemas/UInt64" }
         requested_at: { description: When the erasure was requested., type: string }
         ends:
-          description: For each shard, the offset from which records of the keys are kept.
+          description: For each shard, the offset from which records of the keys are kept. Empty for a revocation.
           type: array
           items: { $ref: "#/components/schemas/UInt64" }
         hashes: { description: The hashes of the keys in Base64., type: string }
@@ -6649,8 +6734,11 @@ components:
         The name of the token that created the resource, or `jwt:SUBJECT` for a JWT. Absent if authentication was off, or
         if a release that did not record the token created the resource.
       type: string
+    RevokedToken:
+      description: The name of the token whose revocation paused this webhook or destination. Absent once it is resumed.
+      type: string
     TokenResource:
-      description: A resource that a token created.
+      description: A resource that a token created or configured.
       type: object
       required: [type, name]
       properties:
@@ -6793,7 +6881,7 @@ components:
 
             - `subscription`: `webhook_failing`, `subscription_disabled`, `subscription_stream_deleted`,
               `subscription_blocked`, `subscription_stuck`, `lag_growing`, `dead_letters`, `records_dropped`,
-              `records_missed` and `filter_matches_nothing`. Failed and missed records stay listed until they are
+              `records_missed`, `filter_matches_nothing` and `token_revoked`. Failed and missed records stay listed until they are
               replayed or dismissed.
             - `query` and `view`: `query_failed`, `query_retrying`, `query_lagging`, `query_input_paused`,
               `records_missed` (an erasure can have removed later records of its keys),
@@ -6801,15 +6889,16 @@ components:
               rejected; listed until it is dismissed, or for 24 hours if there is a dead-letter stream).
             - `inbox`: `inbox_rejecting` (5 consecutive requests were rejected; ends with the next accepted event) and
               `inbox_stream_unusable` (its stream is deleted, expired, closed or a view).
-            - `connector`: `connector_failed`, `connector_retrying`, `connector_lagging`, `filter_matches_nothing`, `copy_differs`,
-              `records_missed` and `records_dropped`. The last three stay listed until `:reset` or `:dismiss`.
+            - `connector`: `connector_failed`, `connector_retrying`, `connector_lagging`, `filter_matches_nothing`, `token_revoked`,
+              `copy_differs`, `records_missed` and `records_dropped`. The last three stay listed until `:reset` or `:dismiss`.
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down`, `node_unreachable`, `pool_missing`,
               `pools_full`, `pools_degraded`, `nats_version_unsafe`, `bucket_unavailable`, `bucket_fenced`,
               `takeover_failed`, `uploads_unrecovered`, `retention_suspended`, `tier_snapshot_failing` and
               `upgrade_unfinished`.
             - `stream`: `stream_full` (its storage quota rejects appends), `stream_rejecting` (5 appends were rejected within
-              an hour; the stream may not exist), `tier_failing` and `erasure_stuck`. A table can also have
+              an hour; the stream may not exist), `tier_failing`, `erasure_stuck` and `erasure_incomplete` (copies of erased keys
+              remain; listed until they are erased or dismissed). A table can also have
               `table_incomplete`, `records_missed`, `query_retrying`, `query_lagging` and `query_rejecting`.
             - `token`: `token_at_quota` (its limits rejected 5 requests within an hour).
             - `nats_server`: `nats_server_down` and `nats_server_catching_up`.
@@ -7111,7 +7200,9 @@ components:
           propertyNames: { $ref: "#/components/schemas/HeaderName" }
           additionalProperties: { $ref: "#/components/schemas/HeaderValue" }
     DeliveryResponse:
-      description: The response form of `Delivery`.
+      description: |
+        The response form of `Delivery`. A token that has neither `subscriptions:manage` nor `webhooks:operate` for the
+        webhook sees `url` as `ORIGIN/****`, and every value of `headers` as `****`.
       type: object
       properties:
         <<: *delivery
@@ -7123,6 +7214,7 @@ components:
         auth: { $ref: "#/components/schemas/WebhookAuthResponse" }
         tls: { $ref: "#/components/schemas/WebhookTLSResponse" }
     DeliveryPatch:
+      description: A request that changes the scheme, host or port of `url` must provide every secret header again, or remove it.
       type: object
       additionalProperties: false
       properties:
@@ -7238,6 +7330,7 @@ components:
           properties:
             reason: { description: A human-readable explanation., type: string }
             at: { $ref: "#/components/schemas/Time" }
+        revoked_token: { $ref: "#/components/schemas/RevokedToken" }
         created_by: { $ref: "#/components/schemas/CreatedBy" }
         created_at: { $ref: "#/components/schemas/Time" }
         status: { $ref: "#/components/schemas/SubscriptionStatus" }
@@ -8146,6 +8239,7 @@ components:
             receive records again after a crash. Destinations that deduplicate records by `id`, such as those included
             with Millrace, still store each record only once.
           enum: [exactly_once, at_least_once]
+        revoked_token: { $ref: "#/components/schemas/RevokedToken" }
         created_by: { $ref: "#/components/schemas/CreatedBy" }
         created_at: { $ref: "#/components/schemas/Time" }
         closed: { description: "Present and true if the stream of a continuous destination is closed and all of its records are confirmed.", type: boolean }
@@ -8285,7 +8379,7 @@ components:
           items: { $ref: "#/components/schemas/Name" }
         query_count: { description: "For `stream_in_use`, the number of continuous queries and views that use the stream.", type: integer }
         shard: { description: The shard that the error refers to., type: [integer, string] }
-        host: { description: "The rejected `Host` header, which is not a loopback name or address.", type: string }
+        host: { description: "The rejected `Host` header, which is not an allowed name or address.", type: string }
         origin: { description: "The rejected `Origin` header, which is not in the list of allowed origins.", type: string }
         content_type: { description: "The unsupported content type. For `content_type_mismatch`, the content type of the stream.", type: string }
         content_encoding: { description: The unsupported content encoding., type: string }
