@@ -227,6 +227,44 @@ def test_a_rejected_upgrade_changes_nothing(release):
 
 
 @both_helms
+def test_only_a_new_unencrypted_cloud_volume_is_rejected(release: Release) -> None:
+    classes = "/apis/storage.k8s.io/v1/storageclasses"
+    key = r"annotations.everest\.io/crypt-key-id=key"
+
+    def create_class(name: str, provisioner: str, parameters: dict[str, str], is_default: bool = False) -> None:
+        release.kubectl("delete", "storageclass", name, "--ignore-not-found")
+        annotations = {"storageclass.kubernetes.io/is-default-class": str(is_default).lower()}
+        release.plane.request("POST", classes, {
+            "metadata": {"name": name, "annotations": annotations}, "provisioner": provisioner,
+            "parameters": parameters})
+
+    def render(values: str, fails: bool = False) -> str:
+        return release.helm("upgrade", "--install", NAME, str(CHART), "--dry-run=server", "--set", values, fails=fails)
+
+    create_class("aws", "ebs.csi.aws.com", {})
+    create_class("aliyun", "diskplugin.csi.alibabacloud.com", {"encrypted": "false"})
+    create_class("huawei", "everest-csi-provisioner", {"csi.storage.k8s.io/csi-driver-name": "disk.csi.everest.io"})
+    create_class("encrypted", "ebs.csi.aws.com", {"encrypted": "true"})
+    for feature, path, name in [
+        ("cluster.enabled=false", "persistence", "aws"), ("backup.enabled=true", "backup", "aliyun"),
+        ("cluster.enabled=true", "nats.persistence", "huawei"),
+    ]:
+        values = f"{feature},{path}.storageClass="
+        assert f"{name} would create an unencrypted volume" in render(values + name, fails=True)
+        render(f"{values}{name},allowUnencryptedVolumes=true")
+        render(f"{values}encrypted")
+        assert "crypt-key-id" in render(f"{values}huawei,{path}.{key}")
+
+    release.install()
+    try:
+        create_class("newest", "kubernetes.io/aws-ebs", {}, is_default=True)
+        render("backup.enabled=false")
+        assert "Set backup.storageClass" in render("backup.enabled=true", fails=True)
+    finally:
+        release.kubectl("delete", "storageclass", "newest")
+
+
+@both_helms
 def test_an_image_that_cannot_be_pulled_is_reported(release):
     output = release.install("image.repository=missing", "image.pullTimeoutSeconds=3", fails=True)
     assert "check-image-pull" in output
@@ -273,6 +311,7 @@ def test_a_cluster_upgrades_from_the_previous_chart_and_expands_its_volumes(rele
     until(lambda: all(job["status"].get("succeeded") for job in release.get("jobs").values()), release.logs)
     assert_rejected(release, "cluster.enabled=false", "cluster.enabled cannot change")
     assert_rejected(release, "nats.persistence.storageClass=fixed", "storageClass cannot change")
+    assert_rejected(release, "nats.persistence.annotations.a=b", "annotations cannot change")
     release.uninstall()
     release.install("cluster.enabled=true", "nats.persistence.size=1Gi")
     assert release.read() == [1]

@@ -60,6 +60,8 @@ nats:
     # expands the volumes if their storage class supports expansion.
     size: 50Gi
     storageClass: ""
+    # Annotations for the claims. Cannot be changed later.
+    annotations: {}
   # Requests and limits that are not set here are taken from the top-level `resources`. GOMEMLIMIT is set to 80% of the
   # memory limit. Keep a limit, because reads from pools otherwise let the heap grow.
   resources:
@@ -111,6 +113,10 @@ persistence:
   existingClaim: ""
   annotations: {}
 
+# By default, the chart reads the storage classes, and rejects a new volume that AWS, Alibaba Cloud or Huawei Cloud would
+# not encrypt. Set this to skip the check, for example if your account encrypts all disks or you may not list the classes.
+allowUnencryptedVolumes: false
+
 # Scheduled online backups of a single server or a cluster, stored on a separate volume. Backups contain secrets, so
 # restrict access to them.
 backup:
@@ -125,6 +131,7 @@ backup:
   alertAfterHours: 0
   size: 100Gi
   storageClass: ""
+  annotations: {}
   # The name of an existing PersistentVolumeClaim to use instead of creating one, such as a claim on a remote file
   # server.
   existingClaim: ""

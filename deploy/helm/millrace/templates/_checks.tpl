@@ -68,6 +68,36 @@
 {{- end }}
 {{- end }}
 
+{{/* Rejects a new volume that the disk driver of AWS, Alibaba Cloud or Huawei Cloud would not encrypt:
+(dict "root" $ "path" "persistence" "values" .Values.persistence). Other drivers do not reveal whether they encrypt. */}}
+{{- define "millrace.checkEncryption" -}}
+{{- if not .root.Values.allowUnencryptedVolumes }}
+{{- $class := dict }}
+{{- $created := "" }}
+{{- range (lookup "storage.k8s.io/v1" "StorageClass" "" "").items }}
+{{- /* Kubernetes uses the newest of several default classes. */}}
+{{- $isDefault := eq (dig "annotations" "storageclass.kubernetes.io/is-default-class" "" .metadata) "true" }}
+{{- if or (eq .metadata.name (default "" $.values.storageClass)) (and (not $.values.storageClass) $isDefault (gt .metadata.creationTimestamp $created)) }}
+{{- $class = . }}
+{{- $created = .metadata.creationTimestamp }}
+{{- end }}
+{{- end }}
+{{- $remedy := "" }}
+{{- if has $class.provisioner (list "ebs.csi.aws.com" "ebs.csi.eks.amazonaws.com" "kubernetes.io/aws-ebs" "diskplugin.csi.alibabacloud.com") }}
+{{- if ne (dig "parameters" "encrypted" "" $class | lower) "true" }}
+{{- $remedy = printf "Set %s.storageClass to a class with the parameter encrypted: \"true\"" .path }}
+{{- end }}
+{{- else if eq (dig "parameters" "csi.storage.k8s.io/csi-driver-name" "" $class) "disk.csi.everest.io" }}
+{{- if not (get (default dict .values.annotations) "everest.io/crypt-key-id") }}
+{{- $remedy = printf "Add everest.io/crypt-key-id with the ID of a KMS key to %s.annotations" .path }}
+{{- end }}
+{{- end }}
+{{- with $remedy }}
+{{- fail (printf "The storage class %s would create an unencrypted volume. %s, or set allowUnencryptedVolumes=true (docs/guides/kubernetes.md)" $class.metadata.name .) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* Rejects an upgrade that omits the existingClaim in use: (dict "root" $ "path" "persistence" "volume" "data" "pod" SPEC). */}}
 {{- define "millrace.checkClaim" -}}
 {{- $own := printf "%s-%s" (include "millrace.fullname" .root) .volume }}

@@ -43,6 +43,7 @@ A plan is JSON with `steps` for files/volumes.sh and `notes` for the user. A ste
 {{- range $path, $claim := include "millrace.claims" . | fromJson }}
 {{- $name := $claim.metadata.name }}
 {{- $action := "apply" }}
+{{- $isNew := true }}
 {{- /* Helm deletes a claim of an earlier chart that leaves the manifest, unless the claim has this policy. */}}
 {{- $_ := set $claim.metadata.annotations "helm.sh/resource-policy" "keep" }}
 {{- $_ := set $claim.metadata.annotations "meta.helm.sh/release-name" $.Release.Name }}
@@ -60,7 +61,8 @@ A plan is JSON with `steps` for files/volumes.sh and `notes` for the user. A ste
 {{- $isOtherClass := ne $class (default $class $claim.spec.storageClassName) }}
 {{- $isOtherMode := not (deepEqual .spec.accessModes $claim.spec.accessModes) }}
 {{- $differs := or $isOtherClass $isOtherMode $isLarger (include "millrace.isLess" (list $size $wanted)) }}
-{{- if and $differs (not .spec.volumeName) (not .spec.dataSourceRef) }}
+{{- $isNew = not (or .spec.volumeName .spec.dataSourceRef) }}
+{{- if and $differs $isNew }}
 {{- $steps = append $steps (include "millrace.deleteUnbound" . | fromJson) }}
 {{- $action = "recreate" }}
 {{- else if $isOtherClass }}
@@ -81,6 +83,7 @@ default class, which the manifest of an earlier chart omits. */}}
 {{- end }}
 {{- end }}
 {{- end }}
+{{- if $isNew }}{{ include "millrace.checkEncryption" (dict "root" $ "path" $path "values" (get $.Values $path)) }}{{ end }}
 {{- $steps = append $steps (dict "action" $action "name" $name "body" $claim) }}
 {{- end }}
 {{- end }}
@@ -103,6 +106,7 @@ The template is immutable, so it keeps its first size and the claims are expande
 {{- if or .spec.volumeName .spec.dataSourceRef }}{{ $isBound = true }}{{ end }}
 {{- end }}
 {{- end }}
+{{- if not $isBound }}{{ include "millrace.checkEncryption" (dict "root" . "path" "nats.persistence" "values" .Values.nats.persistence) }}{{ end }}
 {{- /* The ConfigMap remembers the size in case the StatefulSet was deleted with --cascade=orphan. */}}
 {{- $size := dig "metadata" "annotations" "millrace/claim-template-size" $wanted (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
@@ -113,6 +117,10 @@ The template is immutable, so it keeps its first size and the claims are expande
 {{- $differs = ne $class (default "" $spec.storageClassName) }}
 {{- if and $differs $isBound }}
 {{- fail (printf "nats.persistence.storageClass cannot change from %q to %q, because the NATS volumes already exist. Restore the previous value" (default "" $spec.storageClassName) $class) }}
+{{- end }}
+{{- if not (deepEqual (dig "metadata" "annotations" dict (first .spec.volumeClaimTemplates)) (default dict $.Values.nats.persistence.annotations)) }}
+{{- if $isBound }}{{ fail "nats.persistence.annotations cannot change, because the NATS volumes already exist. Restore the previous value" }}{{ end }}
+{{- $differs = true }}
 {{- end }}
 {{- end }}
 {{- range $claims }}

@@ -120,7 +120,11 @@ spec:
         - {name: configuration, configMap: {name: {{ $name }}}}
         - {name: run, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
   volumeClaimTemplates:
-    - metadata: {name: data}
+    - metadata:
+        name: data
+        {{- with .Values.nats.persistence.annotations }}
+        annotations: {{- toYaml . | nindent 10 }}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with $template.storageClass }}
