@@ -110,7 +110,7 @@ function actions(connector, etag, refresh) {
  * @param {import("../ui/problems.js").Problem} problem
  */
 function dismissal({ kind, resource, action }) {
-  if (kind.startsWith("connector_") || action?.name === "dismiss") return undefined;
+  if (kind.startsWith("connector_") || kind === "token_revoked" || action?.name === "dismiss") return undefined;
   return { name: "dismiss", destructive: true, requests: [{ method: "POST", path: pathOf(resource, ":dismiss") }] };
 }
 
@@ -119,6 +119,13 @@ function warnings(connector) {
   const { name, state, last_error: error, ignored_records: ignored = "0" } = connector;
   const missing = missingScopes(connector);
   return [
+    connector.revoked_token &&
+      notice(
+        "bad",
+        "This destination is paused because the token ",
+        h("code", null, connector.revoked_token),
+        ", which configured it, was revoked. Check where it sends records before you resume it.",
+      ),
     error &&
       ["failed", "backoff", "checking"].includes(state) &&
       notice(
@@ -260,7 +267,7 @@ export function connectorPage(route) {
       return [
         neighbours("connector", connector),
         warnings(connector),
-        problems.notices(["connector_failed", "connector_retrying"]),
+        problems.notices(["connector_failed", "connector_retrying", "token_revoked"]),
         stats([
           { label: "Records", value: count(connector.records), detail: `${bytes(connector.bytes)} since server start` },
           connector.kind === "destination" && {

@@ -45,6 +45,7 @@ import { badge } from "../ui/basics.js";
  * @property {string} [repaired_records]
  * @property {string | null} lag
  * @property {string} guarantee
+ * @property {string} [revoked_token]
  * @property {string} created_at
  */
 

@@ -153,7 +153,7 @@ function createdResources({ name, signal }) {
   return section(
     {
       title: "Created resources",
-      description: "Revoking a token does not stop or delete the resources that it created.",
+      description: "Revoking a token pauses its webhooks and destinations. Its other resources keep running.",
       actions: curlButton(request, { small: true }),
     },
     listView({

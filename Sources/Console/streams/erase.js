@@ -42,7 +42,7 @@ export function eraseKey(name, onErase) {
   const request = ({ key, cascade }) => ({
     method: "POST",
     path: path`/v1/streams/${name}:erase`,
-    body: cascade ? { key, cascade: true } : { key },
+    body: cascade ? { key } : { key, cascade: false },
   });
   formDialog({
     title: `Erase a key from ${name}`,
@@ -58,6 +58,7 @@ export function eraseKey(name, onErase) {
         type: "checkbox",
         label: "Cascade",
         name: "cascade",
+        value: true,
         hint: "Also erase the key from the tables, views, queries, streams and destinations that it has reached.",
       }),
     ],

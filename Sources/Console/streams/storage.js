@@ -3,8 +3,9 @@ import { call, path } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { ago, bytes, count } from "../core/format.js";
 import { can } from "../core/session.js";
-import { badge, facts } from "../ui/basics.js";
+import { badge, button, facts, toast } from "../ui/basics.js";
 import { curlButton } from "../ui/copy.js";
+import { confirmDialog } from "../ui/dialog.js";
 import { pageRequest } from "../ui/resource.js";
 import { pager, table } from "../ui/table.js";
 import { view } from "../ui/view.js";
@@ -13,7 +14,7 @@ import { view } from "../ui/view.js";
  * @typedef {{available: boolean, enabled: boolean, summary: string, uploaded_records: string, waiting_records: string,
  *   bytes: string, stored_bytes: string, shards: Record<string, string>[]}} TierStatus
  * @typedef {{id: string, state: string, key_count: number, requested_at: string, completed_at: string | null,
- *   waiting_for: string[], warning?: string}} Erasure
+ *   waiting_for: string[], warning?: string, copies?: {type: string, name?: string}[]}} Erasure
  */
 
 /** @param {string} name @param {AbortSignal} signal */
@@ -21,16 +22,20 @@ export function storageTab(name, signal) {
   /**
    * @param {string} title
    * @param {import("../core/api.js").Request} request
-   * @param {(response: any) => import("../core/dom.js").Child} render
+   * @param {(response: any, refresh: () => unknown) => import("../core/dom.js").Child} render
    */
-  const section = (title, request, render) => [
-    h("div", { class: "toolbar" }, h("h2", null, title), curlButton(request, { small: true })),
-    view({ signal, load: loading => call(request, loading), render }).node,
-  ];
+  function section(title, request, render) {
+    /** @type {() => unknown} */
+    const refresh = () => content.refresh();
+    const content = view({ signal, load: loading => call(request, loading), render: data => render(data, refresh) });
+    return [h("div", { class: "toolbar" }, h("h2", null, title), curlButton(request, { small: true })), content.node];
+  }
   return [
     section("Object storage", { path: path`/v1/streams/${name}/tier` }, tierStatus),
     (can("streams:manage", name) || can("streams:erase", name)) &&
-      section("Erasures", pageRequest(path`/v1/streams/${name}/erasures`), erasures),
+      section("Erasures", pageRequest(path`/v1/streams/${name}/erasures`), (page, refresh) =>
+        erasures(name, page, refresh),
+      ),
   ];
 }
 
@@ -74,8 +79,32 @@ function erasureBadge(state) {
   return badge(state === "incomplete" ? "Incomplete" : "Removing", "warn");
 }
 
-/** @param {{items: Erasure[], next_page_token: string}} page */
-function erasures({ items, next_page_token: next }) {
+/** @param {string} stream @param {Erasure} erasure @param {() => unknown} refresh */
+function remainingCopies(stream, { id, copies = [] }, refresh) {
+  if (copies.length === 0) return "–";
+  const names = copies
+    .map(({ type, name }) => (type === "other" ? "other resources" : `${type} ${name ?? "(hidden)"}`))
+    .join(", ");
+  const dismiss = () =>
+    confirmDialog({
+      title: `Dismiss the copies of the erasure ${id}?`,
+      submitLabel: "Dismiss",
+      consequences: [`The server stops listing these copies, but does not erase them: ${names}.`],
+      request: () => ({ method: "POST", path: path`/v1/streams/${stream}/erasures:dismiss`, query: { erasure: id } }),
+      async done() {
+        toast("Dismissed the copies.");
+        await refresh();
+      },
+    });
+  return [
+    `${names} `,
+    can("streams:erase", stream) &&
+      button("Dismiss", dismiss, { small: true, label: `Dismiss the copies of the erasure ${id}` }),
+  ];
+}
+
+/** @param {string} name @param {{items: Erasure[], next_page_token: string}} page @param {() => unknown} refresh */
+function erasures(name, { items, next_page_token: next }, refresh) {
   if (items.length === 0) return h("p", { class: "muted" }, "No key has been erased from this stream.");
   const reasons = [...new Set(items.flatMap(erasure => erasure.waiting_for))];
   const warnings = [...new Set(items.flatMap(erasure => erasure.warning ?? []))];
@@ -92,6 +121,7 @@ function erasures({ items, next_page_token: next }) {
         { title: "Keys", numeric: true, secondary: true, cell: erasure => count(erasure.key_count) },
         { title: "Requested", cell: erasure => ago(erasure.requested_at) },
         { title: "Completed", secondary: true, cell: ({ completed_at: time }) => (time ? ago(time) : "–") },
+        { title: "Copies", wrap: true, cell: erasure => remainingCopies(name, erasure, refresh) },
       ],
     }),
     pager(next),

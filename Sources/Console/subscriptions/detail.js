@@ -30,11 +30,12 @@ const DESCRIBED = [
   "webhook_failing",
   "records_missed",
   "filter_matches_nothing",
+  "token_revoked",
 ];
 
 /** @param {Subscription} subscription @param {ReturnType<typeof watchProblems>} [problems] */
 export function warnings(subscription, problems) {
-  const { name, state, disabled, status, webhook } = subscription;
+  const { name, state, disabled, status, webhook, revoked_token: revokedToken } = subscription;
   const isDown = webhook?.circuit !== "closed";
   return [
     state === "stream_replaced" &&
@@ -48,6 +49,13 @@ export function warnings(subscription, problems) {
         "The server disabled delivery ",
         ago(disabled.at),
         `: ${disabled.reason.replace(/\.$/, "")}. Fix the cause, and then resume. No records are lost.`,
+      ),
+    revokedToken &&
+      notice(
+        "bad",
+        "This webhook is paused because the token ",
+        h("code", null, revokedToken),
+        ", which configured it, was revoked. Check its URL before you resume it.",
       ),
     state === "paused" &&
       notice("info", "Delivery is paused. Records wait in the stream until you resume or retention deletes them."),

@@ -47,6 +47,7 @@ import { badge } from "../ui/basics.js";
  * @property {{stream: string} | null} dead_letter
  * @property {{type: "pull" | "webhook"} & Record<string, any>} delivery
  * @property {string} created_at
+ * @property {string} [revoked_token]
  * @property {string} [created_by]
  * @property {Status} [status]
  * @property {WebhookStatus} [webhook]

@@ -6,11 +6,13 @@ import { plural } from "../core/format.js";
 import { href, navigate } from "../core/router.js";
 import { caller, refreshCaller, serverNow, signIn } from "../core/session.js";
 import { notice, toast } from "../ui/basics.js";
-import { confirmDialog, formDialog } from "../ui/dialog.js";
+import { confirmDialog, dialog, formDialog } from "../ui/dialog.js";
 import { FieldError, field } from "../ui/form.js";
 import { conditional, integerFrom, nameField, nameFrom, showSections, timeField, timeFrom } from "../ui/inputs.js";
 import { pairsField } from "../ui/pairs.js";
+import { REFERENCE_COLUMNS, referenceKey } from "../ui/related.js";
 import { showSecret } from "../ui/secret.js";
+import { table } from "../ui/table.js";
 import { scopeEditor } from "./scopes.js";
 
 /**
@@ -226,7 +228,26 @@ export function rotateToken({ id }, refresh) {
 }
 
 /**
- * The server protects the last admin token. Only its rejection reveals the checkbox that overrides it.
+ * Lists the webhooks and destinations that a revocation has paused or handed over.
+ * @param {{count: number, paused?: Token["resources"], handed_over?: Token["resources"]}} result
+ * @param {string} successor The token that took them over, or "".
+ */
+function showAffected({ count, paused, handed_over: handedOver }, successor) {
+  const resources = plural(count, "resource");
+  dialog(
+    { title: handedOver ? `Handed ${resources} over to ${successor}` : `Paused ${resources}` },
+    paused && h("p", null, "Check where each one sends records, and then resume or delete it."),
+    table({
+      label: "Webhooks and destinations",
+      rows: paused ?? handedOver ?? [],
+      key: referenceKey,
+      columns: REFERENCE_COLUMNS,
+    }),
+  );
+}
+
+/**
+ * The server protects the last admin token. Only its rejection reveals the checkboxes that override it.
  * @param {Token} token
  * @param {string} etag
  */
@@ -235,28 +256,46 @@ export function revokeToken({ id, resources = [], more_resources: hasMore }, eta
     name: "force",
     type: "checkbox",
     label: "Revoke the last admin token anyway",
-    hint: "If no token remains, a server that is reachable only from its own machine stops requiring authentication.",
+    hint: "The server keeps requiring authentication, even if no token remains.",
+  });
+  const disable = field({
+    name: "disable_authentication",
+    type: "checkbox",
+    label: "Turn authentication off",
+    hint: "Every client that can connect then has full access. No other token may exist.",
   });
   force.hidden = true;
+  disable.hidden = true;
+  const successor = field({
+    name: "hand_over_to",
+    label: "Hand over to",
+    placeholder: "The name of another token",
+    hint: "Optional. The webhooks and destinations keep running under that token.",
+  });
   /** @param {import("../ui/form.js").Values} values */
   const request = values => ({
     method: "DELETE",
     path: pathOf(id),
-    query: { force: values.force && true },
+    query: {
+      force: values.force && true,
+      disable_authentication: values.disable_authentication && true,
+      hand_over_to: values.hand_over_to.trim(),
+    },
     headers: { "If-Match": etag },
   });
   confirmDialog({
     title: "Revoke the token?",
     submitLabel: "Revoke",
     typeToConfirm: id,
-    body: force,
+    body: [successor, force, disable],
     request,
     consequences: [
       "Within one second, its clients are rejected and their open connections end. This cannot be undone.",
+      "The webhooks and destinations that it has configured are paused, unless you hand them over.",
       resources.length > 0 && [
         "The token created ",
         h("strong", null, `${hasMore ? "more than " : ""}${plural(resources.length, "resource")}`),
-        ". Its queries, views, subscriptions, connectors and inboxes keep running, and its streams are kept. ",
+        ". Its queries, views, pull subscriptions, sources and inboxes keep running, and its streams are kept. ",
         "If the token has leaked, review them and delete those that you do not trust.",
       ],
       id === caller.name && "You are signed in with this token, so you will be signed out.",
@@ -265,15 +304,17 @@ export function revokeToken({ id, resources = [], more_resources: hasMore }, eta
       call(request(values)).catch(error => {
         if (!(error instanceof ApiError && error.code === "last_admin")) throw error;
         force.hidden = false;
+        disable.hidden = false;
         throw new FieldError(
           "force",
           "This is the last token with the scope admin. Without one, no token can manage tokens.",
         );
       }),
-    async done() {
+    async done(result, values) {
       toast(`Revoked the token ${id}.`);
       await refreshCaller().catch(() => {}); // A rejection leads to the sign-in page.
       navigate(href("tokens"));
+      if (result) showAffected(result, values.hand_over_to.trim());
     },
   });
 }

@@ -27,6 +27,7 @@ function fixLink({ kind, resource: { type, name } }) {
     subscription_disabled: attempts,
     dead_letters: "dead_letters",
     stream_rejecting: "rejections",
+    erasure_incomplete: "storage",
   }[kind];
   return button("Open", href(page, name, { tab }), { small: true, label: `Open ${type} ${name}` });
 }

@@ -56,6 +56,12 @@ const DISMISS_DIFFERENCES = {
   consequence: "The copy is not repaired.",
 };
 
+const DISMISS_COPIES = {
+  title: "Dismiss",
+  done: "Dismissed the remaining copies of",
+  consequence: "The copies of the erased keys are no longer listed, but they are not erased.",
+};
+
 /** @type {Record<string, string | undefined>} */
 const RIGHTS = {
   streams: "streams:manage",
@@ -78,6 +84,7 @@ function maySend({ method, path }) {
     const page = RESOURCE_TYPES[searchParams.get("type") ?? ""]?.page ?? "";
     return can(RIGHTS[page] ?? "admin", searchParams.get("name") ?? "");
   }
+  if (pathname.endsWith("/erasures:dismiss")) return can("streams:erase", name);
   if (collection === "inboxes") return can("streams:append") || can("streams:manage");
   // Running a statement also requires access to its streams. The path names only the output of a view.
   const runsStatement = RIGHTS[collection] === "queries:manage" && method !== "DELETE";
@@ -92,11 +99,14 @@ function maySend({ method, path }) {
  * @param {Problem} problem
  * @param {() => unknown} done Runs after a success, once the server's list of problems reflects it.
  */
-export function actionButton({ action, resource }, done) {
+export function actionButton({ kind, action, resource }, done) {
   if (!action?.requests.every(maySend)) return null;
   const { name, destructive, requests } = action;
   const isOfCopy = name === "dismiss" && resource.type === "connector";
-  const words = (isOfCopy ? DISMISS_DIFFERENCES : ACTIONS[name]) ?? { title: "Fix", done: "Changed" };
+  const isOfErasure = name === "dismiss" && kind === "erasure_incomplete";
+  const usualWords = isOfErasure ? DISMISS_COPIES : ACTIONS[name];
+  const words = (isOfCopy ? DISMISS_DIFFERENCES : usualWords) ?? { title: "Fix", done: "Changed" };
+  const dismissed = isOfCopy ? "differences" : isOfErasure ? "remaining copies" : "losses";
   const subject = `${resource.type} ${resource.name}`;
   const send = async () => {
     for (const { method, path, body } of requests) await call({ method, path, body });
@@ -108,7 +118,7 @@ export function actionButton({ action, resource }, done) {
   };
   const confirm = () =>
     confirmDialog({
-      title: `${words.title}${name === "dismiss" ? ` the ${isOfCopy ? "differences" : "losses"} of` : ""} the ${subject}?`,
+      title: `${words.title}${name === "dismiss" ? ` the ${dismissed} of` : ""} the ${subject}?`,
       submitLabel: words.title,
       typeToConfirm: ["skip", "dismiss"].includes(name) ? undefined : resource.name,
       consequences: [
