@@ -1,7 +1,7 @@
 # One Millrace server with authentication, which only this machine can reach. See docs/install.md.
 # Build the image with `make image`, and then run:
-#   docker compose run --rm millrace tokens create --scope admin
 #   docker compose up --detach --wait
+#   docker compose exec millrace cat /data/admin-token    # the token that the first start creates
 name: millrace
 
 services:
