@@ -47,12 +47,10 @@ def test_rows_that_temporarily_share_a_deferrable_key_arrive(source, replica, ta
     assert target.rows("SELECT id, n FROM orders ORDER BY id") == [(2, 1), (3, 2), (4, 7)]
 
 
-@pytest.mark.parametrize("change, column", [
-    ("ADD doubled int GENERATED ALWAYS AS (n * 2) STORED", '"doubled"'),
-    ("ADD code int NOT NULL UNIQUE; ALTER TABLE item REPLICA IDENTITY USING INDEX item_code_key", '"code"')])
-def test_columns_that_records_omit_are_reported_once(source, replica, change, column):
-    source.execute(f"{ITEM}; ALTER TABLE item {change}")
-    assert column in warnings(replica.sync())
+def test_a_replica_identity_other_than_the_primary_key_is_reported_once(source, replica):
+    source.execute(f"{ITEM}; ALTER TABLE item ADD code int NOT NULL UNIQUE;"
+                   "ALTER TABLE item REPLICA IDENTITY USING INDEX item_code_key")
+    assert '"code"' in warnings(replica.sync())
     assert not warnings(replica.sync())
 
 

@@ -52,9 +52,10 @@ def check(replica):
     (13, f"{KEYED}; ALTER TABLE item_1 SET UNLOGGED", "item_1"),
     (13, f"{ITEM}; CREATE TABLE log (n int); CREATE PUBLICATION millrace FOR ALL TABLES WITH (publish = 'insert')",
      "log"),
-    (18, f"{ITEM}; ALTER TABLE item ADD g int GENERATED ALWAYS AS (n) STORED, REPLICA IDENTITY FULL", '"g"'),
+    (18, f"{ITEM}; ALTER TABLE item ADD g int GENERATED ALWAYS AS (n) STORED, REPLICA IDENTITY FULL;"
+         "CREATE PUBLICATION millrace", '"g"'),
     (18, "CREATE TABLE item (id int, n int, g int GENERATED ALWAYS AS (n) STORED);"
-         "ALTER TABLE item REPLICA IDENTITY FULL", '"g"'),
+         "ALTER TABLE item REPLICA IDENTITY FULL; CREATE PUBLICATION millrace", '"g"'),
     (18, f"{ITEM}; ALTER TABLE item ADD g int GENERATED ALWAYS AS (n) VIRTUAL, REPLICA IDENTITY FULL", '"g"'),
 ]), ids=["keyless partition", "no identity", "other identity", "unlogged", "inserts only", "stored", "keyless stored",
          "virtual"])
@@ -62,6 +63,7 @@ def test_an_unsafe_table_is_rejected_with_sql_that_fixes_it(source, replica, ver
     if source.info.server_version < version * 10000:
         pytest.skip(f"requires PostgreSQL {version}")
     source.execute(f"{schema}; INSERT INTO item VALUES (1, 1), (2, 2)")
+    replica.config["allow_partial_tables"] = True
     message = config_error(replica)
     assert culprit in message
     assert fix(message) in check(replica)["message"]
@@ -87,7 +89,8 @@ def test_check_fails_for_a_filter_that_blocks_writes(source, replica, entry):
 
 def test_an_inheriting_table_is_not_published_with_its_parent(source, replica):
     source.execute(f"{ITEM}; CREATE TABLE child () INHERITS (item); INSERT INTO child VALUES (1, 1)")
-    assert "inherit" in warnings(replica.sync())
+    replica.config["allow_partial_tables"] = True
+    replica.sync()
     source.execute("UPDATE item SET n = 2")
     source.execute("ALTER PUBLICATION millrace ADD TABLE child")  # An existing publication can have it.
     assert 'ALTER TABLE "public"."child" REPLICA IDENTITY FULL' in warnings(replica.sync())
@@ -100,6 +103,54 @@ def test_a_table_that_inherits_later_causes_a_warning_in_every_sync_mode(source,
     assert "inherit" in warnings(replica.sync())
     replica.catalog["streams"][0]["sync_mode"] = "full_refresh"
     assert "inherit" in warnings(replica.sync())
+
+
+@pytest.mark.parametrize("change, cause", [
+    ("CREATE TABLE child () INHERITS (item)", "inherit"),
+    ("ALTER TABLE item ADD g int GENERATED ALWAYS AS (n) STORED; CREATE PUBLICATION millrace", '"g"')])
+def test_a_partial_table_is_refused_by_name_until_it_is_allowed_or_already_captured(source, replica, change, cause):
+    def is_offered():
+        replica.choose_all()
+        return ("public", "item") in replica.keys
+
+    source.execute(f"{ITEM}; {change}")
+    message = check(replica)["message"]
+    assert not is_offered() and '"item"' in message and cause in message and "allow_partial_tables" in message
+    replica.config["allow_partial_tables"] = True
+    assert is_offered() and cause not in warnings(replica.sync())
+    del replica.config["allow_partial_tables"]
+    assert is_offered() and cause in warnings(replica.sync())
+
+
+def test_a_new_publication_includes_stored_generated_columns(source, replica):
+    if source.info.server_version < 180000:
+        pytest.skip("requires PostgreSQL 18")
+    source.execute(f"{ITEM}; ALTER TABLE item ADD g int GENERATED ALWAYS AS (n) STORED; INSERT INTO item VALUES (1, 1)")
+    replica.sync()
+    source.execute("INSERT INTO item VALUES (2, 2)")
+    assert not warnings(replica.sync()) and replica.table("item") == table(source, "item")
+
+
+def test_a_unique_index_is_proposed_as_the_replica_identity(source, replica):
+    source.execute("CREATE TABLE item (id int NOT NULL, n int NOT NULL, code int UNIQUE, UNIQUE (id, n));"
+                   "CREATE UNIQUE INDEX ON item (id) WHERE id > 0; INSERT INTO item VALUES (1, 1), (2, 2)")
+    source.execute(fix(check(replica)["message"]))
+    replica.sync()
+    assert replica.keys["public", "item"] == ["id", "n"]
+
+
+def test_an_enum_value_that_is_renamed_between_runs_is_repaired(source, replica):
+    source.execute("CREATE TYPE mood AS ENUM ('sad'); CREATE TYPE day AS (mood mood);"
+                   "CREATE TABLE item (id int PRIMARY KEY, v day); INSERT INTO item VALUES (1, '(sad)')")
+    replica.fills = True
+    replica.sync()
+    source.execute("ALTER TYPE mood ADD VALUE 'calm' BEFORE 'sad'")
+    assert replica.sync().all("RECORD") == []
+    source.execute("ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'")
+    replica.sync()
+    assert replica.table("item") == [{"id": 1, "v": "(blue)"}]
+    del replica.state[0]["global"]["stream_states"][0]["stream_state"]["fingerprint"]["labels"]  # an earlier release
+    assert replica.sync().all("RECORD") == []
 
 
 def test_a_following_run_rereads_only_the_tables_with_a_renamed_enum_value(source, replica):

@@ -118,7 +118,8 @@ class Workload:
 
     def connect_tables(self, name, keys, publication, namespace):
         replication = {"method": "cdc", "slot": f"{self.source_database}_{name}", "publication": publication}
-        config = {**self.postgres.config(self.source_database), "follow": True, "replication": replication}
+        config = {**self.postgres.config(self.source_database), "follow": True, "replication": replication,
+                  "allow_partial_tables": True}
         self.server.connect(name, "source-postgres", config,
                             streams=[{"name": table, "stream": f"{name}.{table}"} for table in keys])
         for table, key in keys.items():

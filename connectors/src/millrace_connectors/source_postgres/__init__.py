@@ -40,6 +40,7 @@ class SourcePostgres(Connector):
                 connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
                 tables = load_tables(connection, config).values()
                 catalog = Catalog(connection, settings["publication"], [table.oid for table in tables])
+                refused = problems.refused_tables(connection, config, tables)
             errors, warnings = [], []
             for table in tables:
                 is_listed = table.oid in catalog.publication.entries
@@ -49,7 +50,8 @@ class SourcePostgres(Connector):
             if errors:
                 output.warn_once(problems.describe(problem for problem in warnings if problem not in errors))
                 problems.reject(errors)
-            return problems.describe(warnings)
+            reasons = list(refused.values())[:problems.PROBLEMS_MAX]
+            return ". ".join(filter(None, [*reasons, problems.describe(warnings)]))
 
     def discover(self, config: dict, output: Output) -> list:
         config = complete(config)
@@ -60,7 +62,10 @@ class SourcePostgres(Connector):
             if unreadable and not tables:
                 raise ConfigError(unreadable)
             output.warn_once(unreadable)
-            return [table.stream(is_cdc) for table in tables.values()]
+            refused = problems.refused_tables(connection, config, tables.values()) if is_cdc else {}
+            for reason in refused.values():
+                output.warn_once(reason)
+            return [table.stream(is_cdc, table.oid in refused) for table in tables.values()]
 
     def read(self, config: dict, catalog: dict, state: list, output: Output) -> None:
         config = complete(config)
@@ -104,6 +109,8 @@ def check_queried_streams(connection, config: dict, streams: list, state: list, 
             definition = catalog.definitions.get(table.oid)
             if progress[table] and not table.has_identity and definition and catalog.published_as(definition):
                 problems.reject(problems.table_problems(connection, catalog, table))
+        if refused := problems.refused_tables(connection, config, [table for table in tables if progress[table]]):
+            raise ConfigError(". ".join(refused.values()))
         output.warn_once(problems.describe(problems.publication_warnings(catalog)))
 
 

@@ -10,10 +10,9 @@ from ..protocol import ConfigError, Output, TransientError
 from . import history, publication, replication
 from .changes import Changes
 from .connection import connect
-from .enums import EnumWatcher
 from .fingerprint import Drift, compare, fingerprint
 from .log import LogReader
-from .problems import describe, inheritance_warnings, publication_warnings, stream_warnings
+from .problems import describe, omissions, publication_warnings, stream_warnings
 from .progress import Progress
 from .snapshot import copy_table
 from .tables import Table
@@ -57,8 +56,6 @@ class Capture:
         self.deadline = float("inf")
         self.next_poll = 0.0
         self.log: tuple[LogReader, Changes] | None = None
-        self.enums = EnumWatcher()
-        self.relabelled: set[int] = set()  # tables with a renamed enum value that `reconcile` has not handled yet
         self.inspect()
 
     def run(self) -> None:
@@ -100,9 +97,9 @@ class Capture:
         for table in self.tables:
             self.progress.marks.declare(table)
         self.output.warn_once(describe(publication_warnings(self.catalog)))
-        for warning in inheritance_warnings(self.connection, self.tables):
-            self.output.warn_once(warning)
-        self.relabelled |= self.enums.poll(self.connection, self.catalog, self.tables)
+        for table in self.tables:
+            if not self.config["allow_partial_tables"] and (omitted := omissions(self.catalog, table)):
+                self.output.warn_once(f"The stream {table.title} lacks {omitted}")
         self.next_poll = started + max(POLL_SECONDS_MIN, (time.monotonic() - started) / POLL_TIME_SHARE)
 
     def prepare(self) -> None:
@@ -248,7 +245,7 @@ class Capture:
 
     def changed_tables(self) -> list[Table]:
         return [table for table in self.tables if self.fingerprints[table.oid].membership
-                and (self.progress[table].fingerprint != self.fingerprints[table.oid] or table.oid in self.relabelled)]
+                and self.progress[table].fingerprint != self.fingerprints[table.oid]]
 
     def reconcile(self) -> None:
         """Reports the effects of DDL, and copies the rows that the WAL does not have."""
@@ -272,7 +269,6 @@ class Capture:
             if drift.copied_partitions:
                 self.output.log("INFO", f"Copying the partitions that were attached to {table.title}")
             stream.fingerprint = self.fingerprints[table.oid]
-            self.relabelled.discard(table.oid)
             if progress.is_outdated(table) or (progress.is_copying(table) and drift != Drift()):
                 progress.outdate(table)
                 # Any other DDL has waited for all transactions that changed the table.
@@ -296,11 +292,7 @@ class Capture:
 
     def drift(self, table: Table) -> Drift:
         saved = self.progress[table].fingerprint
-        drift = compare(saved, self.catalog, table) if saved else Drift()
-        if table.oid in self.relabelled:
-            drift.warnings.append(f"A value of an enum that {table.title} uses was renamed. Rows that have not changed"
-                                  " since then were sent with the old value")
-        return drift
+        return compare(saved, self.catalog, table) if saved else Drift()
 
     def read_log(self, end: int, should_stop: Callable[[], bool] = lambda: False) -> None:
         """Keeps the log open afterwards, because a new reader decodes the WAL again from the slot's position."""

@@ -44,12 +44,30 @@ SELECT c.oid, n.nspname, c.relname, n.oid, c.relkind, c.relpersistence = 'p', c.
     (SELECT min(xmin::text) FROM pg_depend
      WHERE classid = 'pg_class'::regclass AND objid = c.oid AND refclassid = 'pg_namespace'::regclass),
     ARRAY(SELECT inhrelid FROM pg_inherits WHERE inhparent = c.oid AND c.relkind = 'r'),
+    (SELECT x.relname::text || ARRAY(SELECT attname::text FROM pg_attribute
+                                     WHERE attrelid = c.oid AND attnum = ANY(indkey[0:indnkeyatts - 1]))
+     FROM pg_index JOIN pg_class x ON x.oid = indexrelid
+     WHERE indrelid = c.oid AND indisunique AND indimmediate AND indisvalid AND indpred IS NULL AND indexprs IS NULL
+       AND NOT EXISTS (SELECT FROM pg_attribute
+                       WHERE attrelid = c.oid AND attnum = ANY(indkey[0:indnkeyatts - 1]) AND NOT attnotnull)
+     ORDER BY indnkeyatts, indexrelid LIMIT 1),
     (SELECT json_agg(json_build_array(attnum, attname, atttypid || ':' || atttypmod, xmin::text, attgenerated,
                                       attisdropped, atthasdef OR atthasmissing OR attidentity <> '') ORDER BY attnum)
      FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0)
 FROM tree JOIN pg_class c USING (oid) JOIN pg_namespace n ON n.oid = c.relnamespace
 LEFT JOIN pg_inherits i ON i.inhrelid = c.oid AND c.relispartition
 ORDER BY c.oid"""
+
+# Follows arrays, domains, composite types and ranges to the enums that they contain.
+LABELS = """
+WITH RECURSIVE used (root, type) AS (
+    SELECT type, type FROM unnest(%s::oid[]) type
+    UNION
+    SELECT root, part FROM used JOIN pg_type t ON t.oid = type, LATERAL (
+        SELECT greatest(typelem, typbasetype)
+        UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
+        UNION ALL SELECT rngsubtype FROM pg_range WHERE rngtypid = t.oid) parts (part))
+SELECT root, e.oid, e.xmin::text FROM used JOIN pg_enum e ON enumtypid = type"""
 
 
 def quote(*names: str) -> str:
@@ -80,7 +98,7 @@ class Publication:
         self.omitted = [operation for operation in OPERATIONS if not options.get(f"pub{operation}", True)]
         self.has_all_tables: bool = options.get("puballtables", False)
         self.via_root: bool = options.get("pubviaroot", True)
-        self.has_generated_columns: bool = options.get("pubgencols") == "s"
+        self.has_generated_columns: bool = options.get("pubgencols") == "s" if row else self.server_version >= 180000
         is_15 = self.server_version >= 150000
         self.entries = {
             table: Entry(entry, columns, row_filter, set(map(int, re.findall(r":varattno (\d+)", tree or ""))))
@@ -113,6 +131,10 @@ class Attribute(NamedTuple):
     is_dropped: bool
     has_default: bool
 
+    @property
+    def type_oid(self) -> int:
+        return int(self.type.partition(":")[0])
+
 
 class Definition(NamedTuple):
     """A table or a partition. Single letters have the same meaning as in `pg_class`."""
@@ -134,6 +156,8 @@ class Definition(NamedTuple):
     schema_version: str | None
     """Changes when the table moves to another schema."""
     inheritors: list[int]
+    unique_index: list[str] | None
+    """The name of an index that could be the replica identity, followed by its columns."""
     attributes: list[Attribute]
 
     @property
@@ -164,6 +188,11 @@ class Catalog:
             definition = Definition._make([row[0], quote(*row[1:3]), *row[3:8], *keys, *row[10:-1], attributes])
             self.definitions[definition.oid] = definition
             self._children[definition.parent].append(definition)
+        self.labels: dict[int, dict[int, str]] = collections.defaultdict(dict)
+        """For each type, the object IDs of its enum values, each with a version that changes when it is renamed."""
+        types = {one.type_oid for definition in self.definitions.values() for one in definition.attributes}
+        for type_oid, label, version in connection.execute(LABELS, [list(types)]):
+            self.labels[type_oid][label] = version
 
     def tree(self, table: Definition) -> Iterator[Definition]:
         """Yields `table` and then its partitions at every level."""

@@ -6,6 +6,7 @@ change is detected even if it was reverted between two runs. Columns are stored 
 from __future__ import annotations
 
 import hashlib
+import math
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -30,6 +31,8 @@ class Fingerprint(NamedTuple):
     column_versions: str
     partitions: dict[str, str]
     """`attachment:file` for the object ID of each partition."""
+    labels: str = ""
+    """The highest object ID of the columns' enum values and a digest of the values. Empty if there are none."""
 
 
 @dataclass
@@ -56,6 +59,13 @@ def published_columns(catalog: Catalog, table: Table) -> list[Attribute]:
             if not one.is_dropped and catalog.publication.publishes_column(table.oid, one.name, one.generated)]
 
 
+def labels_of(catalog: Catalog, columns: list[Attribute], last_label: float = math.inf) -> str:
+    """With `last_label`, ignores the enum values that were added after that one."""
+    labels = sorted({label for column in columns for label in catalog.labels[column.type_oid].items()
+                     if label[0] <= last_label})
+    return f"{labels[-1][0]}:{digest(labels)}" if labels else ""
+
+
 def fingerprint(catalog: Catalog, table: Table, last_column: int | None = None) -> Fingerprint:
     """With `last_column`, ignores the columns that were added after that one."""
     publication = catalog.publication
@@ -71,7 +81,8 @@ def fingerprint(catalog: Catalog, table: Table, last_column: int | None = None) 
         publication.oid, publication.version, ",".join(membership), bool(entry and (entry.columns or entry.row_filter)),
         root.file, table.key, [numbers.get(name, 0) for name in table.key], last_column,
         digest([one.number for one in columns]), digest([(one.name, one.type) for one in columns]),
-        digest([one.version for one in columns]), {str(one.oid): f"{one.attachment}:{one.file}" for one in partitions})
+        digest([one.version for one in columns]), {str(one.oid): f"{one.attachment}:{one.file}" for one in partitions},
+        labels_of(catalog, columns))
 
 
 def same_publication(saved: Fingerprint, now: Fingerprint) -> bool:
@@ -146,6 +157,11 @@ def compare(saved: Fingerprint, catalog: Catalog, table: Table) -> Drift:
             or (is_rewritten and saved.column_versions != now.column_versions)):
         drift.warnings.append(f"A column of {table.title} was renamed, dropped or converted. Rows that have not changed"
                               " since then are not sent again")
+    elif saved.labels and saved.labels != labels_of(
+            catalog, [one for one in published_columns(catalog, table) if one.number <= saved.last_column],
+            int(saved.labels.partition(":")[0])):
+        drift.warnings.append(f"A value of an enum that {table.title} uses was renamed. Rows that have not changed"
+                              " since then were sent with the old value")
     for column in published_columns(catalog, table):
         if column.number > saved.last_column and (column.has_default or is_rewritten):
             drift.warnings.append(f"The column {quote(column.name)} was added to {table.title}. Its value is missing"

@@ -4,8 +4,8 @@
 """
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any, NamedTuple
 
 from ..protocol import ConfigError
 from .catalog import OPERATIONS, Catalog, Connection, Definition, Publication, quote
@@ -79,16 +79,41 @@ def inheritance_warnings(connection: Connection, tables: list[Table]) -> list[st
             " separate streams" for table in tables if table.oid in parents]
 
 
+def omissions(catalog: Catalog, table: Table) -> str:
+    """Names the columns and rows that a query of `table` returns but its stream lacks. Empty if there are none."""
+    definition, publication = catalog.definitions[table.oid], catalog.publication
+    entry = publication.entries.get(table.oid)
+    generated = [one for one in definition.attributes
+                 if one.generated and not one.is_dropped and one.name not in table.columns]
+    parts = []
+    if generated and not (entry and entry.columns):
+        parts.append(f"the generated columns {', '.join(quote(one.name) for one in generated)}")
+        if publication.server_version >= 180000 and all(one.generated == "s" for one in generated):
+            parts[0] += f" (see the option publish_generated_columns of the publication {publication.title})"
+    if definition.inheritors:
+        parts.append("the rows of the tables that inherit from it")
+    return " and ".join(parts)
+
+
+def refused_tables(connection: Connection, config: dict[str, Any], tables: Collection[Table]) -> dict[int, str]:
+    """The reason for each table that is not offered for change data capture because its stream would be incomplete.
+
+    A table that is already published to an existing slot is not refused, so that a running source continues.
+    """
+    settings = config["replication"]
+    if config["allow_partial_tables"]:
+        return {}
+    catalog = Catalog(connection, settings["publication"], [table.oid for table in tables])
+    has_slot = connection.execute("SELECT FROM pg_replication_slots WHERE slot_name = %s", [settings["slot"]]).rowcount
+    return {table.oid: f"{table.title} is not available for change data capture, because its stream would lack"
+                       f" {omitted}. To capture the rest of the table, set 'allow_partial_tables' to true"
+            for table in tables if table.oid in catalog.definitions and (omitted := omissions(catalog, table))
+            and not (has_slot and catalog.published_as(catalog.definitions[table.oid]))}
+
+
 def stream_warnings(catalog: Catalog, table: Table) -> Iterator[str]:
-    """The columns that a reader of the stream would expect in its records, but that the WAL omits."""
+    """The columns that a reader of the stream would expect in its deletes, but that the WAL omits."""
     definition = catalog.definitions[table.oid]
-    entry = catalog.publication.entries.get(table.oid)
-    omitted = [one.name for one in definition.attributes
-               if one.generated and not one.is_dropped and one.name not in table.columns]
-    if omitted and not (entry and entry.columns):
-        yield (f"The records of {table.title} omit the generated columns {', '.join(map(quote, omitted))}, because the"
-               " publication does not include them. Compute them in the destination. PostgreSQL 18 can also publish"
-               " stored generated columns, with the publication option publish_generated_columns")
     if table.key and not set(definition.primary_key) <= set(table.key):
         key = ", ".join(map(quote, table.key))
         yield (f"Deletes from {table.title} contain only its replica identity ({key}), not its primary key. Use ({key})"
@@ -104,7 +129,12 @@ def write_problems(catalog: Catalog, table: Definition, root: Definition) -> Ite
         rejected = f"The publication {publication.title} blocks UPDATE and DELETE on {table.title}, because"
     else:
         rejected = f"Publishing the changes of {table.title} would block UPDATE and DELETE on it, because"
-    if not table.identity_columns:
+    if not table.identity_columns and not table.primary_key and table.unique_index and not table.parent:
+        index, *columns = table.unique_index
+        table = table._replace(identity="i", identity_index=columns)
+        yield Problem(f"{rejected} its unique index is not its replica identity",
+                      f"ALTER TABLE {table.title} REPLICA IDENTITY USING INDEX {quote(index)}")
+    elif not table.identity_columns:
         cause = "it has no replica identity" if table.primary_key else "it has no primary key or replica identity"
         table = table._replace(identity="d" if table.primary_key else "f")
         yield Problem(f"{rejected} {cause}",
@@ -150,11 +180,8 @@ def write_problems(catalog: Catalog, table: Definition, root: Definition) -> Ite
             yield Problem(f"{cause} (the fix adds a key column)",
                           f"ALTER TABLE {table.title} ADD row_id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY;"
                           f" {use_key}")
-        elif publication.oid:
-            yield Problem(cause, f"ALTER PUBLICATION {publication.title} SET (publish_generated_columns = stored)")
         else:
-            yield Problem(cause, f"CREATE PUBLICATION {publication.title} WITH (publish_via_partition_root = true,"
-                                 " publish_generated_columns = stored)")
+            yield Problem(cause, f"ALTER PUBLICATION {publication.title} SET (publish_generated_columns = stored)")
 
 
 def full_identity_problems(catalog: Catalog, table: Definition, root: Definition, text: str) -> Iterator[Problem]:

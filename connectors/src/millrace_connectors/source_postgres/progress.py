@@ -43,7 +43,7 @@ class StreamProgress:
         progress.seen_until = parse_lsn(state.get("seen_until", "0/0"))
         progress.partitions = state.get("partitions", [])
         if "fingerprint" in state:
-            progress.fingerprint = Fingerprint._make(state["fingerprint"][name] for name in Fingerprint._fields)
+            progress.fingerprint = Fingerprint._make(state["fingerprint"].get(name, "") for name in Fingerprint._fields)
         return progress
 
     def state(self) -> dict:

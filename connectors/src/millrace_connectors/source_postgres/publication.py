@@ -46,8 +46,9 @@ def publish(connection: Connection, catalog: Catalog, tables: list[Table]) -> bo
     if not publication.via_root and any(table.is_partitioned for table in tables):
         statements.append(f"ALTER PUBLICATION {publication.title} SET (publish_via_partition_root = true)")
     if not publication.oid:
-        statements.append(
-            f"CREATE PUBLICATION {publication.title} FOR TABLE {missing} WITH (publish_via_partition_root = true)")
+        generated = ", publish_generated_columns = stored" if publication.has_generated_columns else ""
+        statements.append(f"CREATE PUBLICATION {publication.title} FOR TABLE {missing}"
+                          f" WITH (publish_via_partition_root = true{generated})")
     elif missing:
         statements.append(f"ALTER PUBLICATION {publication.title} ADD TABLE {missing}")
     if not statements:

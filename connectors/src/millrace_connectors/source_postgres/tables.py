@@ -67,15 +67,15 @@ class Table(NamedTuple):
         """Whether PostgreSQL can log updates and deletes of the table; it refuses them in a publication if not."""
         return self.identity == "f" or (self.identity != "n" and bool(self.key))
 
-    def stream(self, is_cdc: bool) -> dict:
+    def stream(self, is_cdc: bool, is_refused: bool) -> dict:
         """The AirbyteStream."""
         properties = dict(self.properties)
         stream = {"name": self.name, "namespace": self.schema, "supported_sync_modes": ["full_refresh"],
                   "source_defined_primary_key": [[column] for column in self.key]}
-        if is_cdc and self.has_identity:
+        if is_cdc and self.has_identity and not is_refused:
             properties.update(CHANGE_PROPERTIES)
             stream.update(source_defined_cursor=True, default_cursor_field=["_ab_cdc_lsn"])
-        if self.has_identity or not is_cdc:
+        if (self.has_identity and not is_refused) or not is_cdc:
             stream["supported_sync_modes"].append("incremental")
         return {**stream, "json_schema": {"type": "object", "properties": properties}}
 
