@@ -107,7 +107,8 @@ let package = Package(
       "SubscriptionRuntime", in: "Engine/Subscriptions", .speed, ["EngineCore", nio, deque, heap]),
     module("EngineServices", in: "Engine/Services", .speed, ["EngineCore", "StorageTiering", nio]),
     module(
-      "FormatMigrations", in: "Migrations", .none, ["EngineServices", "StorageEmbedded", nio]),
+      "FormatMigrations", in: "Migrations/Store", .none,
+      ["EngineServices", "StorageEmbedded", nio]),
     module(
       "Engine", in: "Engine/Control", .none,
       ["SubscriptionRuntime", "FormatMigrations", "Storage", nio]),
@@ -137,7 +138,9 @@ let package = Package(
       ["GatewayRecords", "WebhookDelivery", "IO", "CDocuments", nio, posix, deque, logging]),
     module("SQLErasure", in: "SQL/Erasure", .speed, ["Wire"]),
     module("SQLCore", in: "SQL/Core", .speed, ["SQLErasure", "CSQLite", nio, deque]),
-    module("SQL", in: "SQL/Workers", .none, ["SQLCore", "CPlatform", "CSQLite", nio, deque]),
+    module("StateMigrations", in: "Migrations/State", .none, ["SQLCore", nio]),
+    module(
+      "SQL", in: "SQL/Workers", .none, ["StateMigrations", "CPlatform", "CSQLite", nio, deque]),
     module("CLICore", in: "CLI/Core", .speed, ["Wire", "CCurl", nio, arguments]),
     module("CLI", in: "CLI/Commands", .none, ["CLICore", "CPlatform", nio, arguments]),
     module(

@@ -20,7 +20,7 @@ final class ContinuousHarness {
   private(set) var folded: [String: String] = [:]
   private(set) var rejected: [RejectedRecord] = []
   private(set) var last = StepResult()
-  private let definition: ContinuousDefinition
+  var definition: ContinuousDefinition
   private let directory: String
   private var current: ContinuousEngine?
   private var tails: [Int: UInt64] = [:]

@@ -41,7 +41,7 @@ import Wire
 
   /// A row fails if its group's last `n` is a multiple of 50, so some records are undone and rejected.
   @Test(arguments: seeds(30))
-  func distinctAggregatesAreRightInBothStoredForms(seed: UInt64) throws {
+  func distinctAggregatesAreRightAlsoAfterTheirMigration(seed: UInt64) throws {
     var random = Random(seed: seed)
     let arguments = ["x", "n * 7 % 190", "printf('%.*c', n % 150, 'v')"]
     let calls = (0...random.below(20)).map { _ in
@@ -52,43 +52,34 @@ import Wire
         + (filter.isEmpty ? "" : " FILTER (WHERE \(filter))")
     }
     let sql = """
-      SELECT n % 2, max(x), \(calls.joined(separator: ", ")),
+      SELECT n % 2, max(x), \(calls.enumerated().map { "\($1) AS c\($0)" }.joined(separator: ", ")),
         CASE WHEN max(n) % 50 = 0 THEN abs(-9223372036854775807 - (count(*) > 0)) END
       FROM orders GROUP BY n % 2
       """
     let (view, model) = (try ContinuousHarness(.view, sql), try PlainTables())
-    let state = try StateFile.open(path: ":memory:", isTemporary: true)
-    var definition = ContinuousDefinition(.view, sql)
-    definition.sharesDistinctValues = true
-    let statement = try ContinuousStatement(definition)
-    let shared = try AggregateView(statement, outline: ViewOutline(statement), state: state)
-    var sharedRows: [String: String] = [:]
-    try state.begin()
-    for _ in 0..<8 {
+    // Each aggregate of the earlier form has its own values, as it has now if its argument is spelled differently.
+    let separate = calls.enumerated().reduce(sql) { sql, call in
+      let zeros = String(repeating: "0", count: calls.firstIndex(of: call.element)! + 1)
+      let own = call.element.replacing(#/DISTINCT (.*?)\)( FILTER|$)/#) {
+        "DISTINCT coalesce(\($0.1), nullif(\(zeros), 0)))\($0.2)"
+      }
+      return sql.replacing(
+        "\(call.element) AS c\(call.offset),", with: "\(own) AS c\(call.offset),")
+    }
+    let migratedRound = random.below(6)
+    view.definition.sharesDistinctValues = migratedRound == 0
+    for round in 0..<8 {
+      view.definition.sql = round < migratedRound ? separate : sql
+      try view.rebuild()
       let records = try model.addOrders(count: random.element(of: [1, 20, 120]), &random)
       let rejectedBefore = view.rejected.count
       try view.send(records)
-      var step = ContinuousStep(batches: view.batch(records, input: 1), nowMilliseconds: 0)
-      step.batches[0].input = 0
-      var rejected: [Offset] = []
-      while !step.batches[0].records.range.isEmpty {
-        let output = StepOutput(for: step, recordBytesMax: 1 << 20, timeLimit: .seconds(600))
-        try shared.run(step, output: output)
-        let result = output.finish()
-        for row in result.output {
-          sharedRows[String(buffer: row.key!)] = String(buffer: row.value)
-        }
-        rejected += result.rejected.map(\.offset)
-        step.batches[0].records.range =
-          result.progress[0].end..<step.batches[0].records.range.upperBound
-      }
-      try #require(rejected == view.rejected[rejectedBefore...].map(\.offset), "\(sql)")
+      let rejected = view.rejected[rejectedBefore...].map(\.offset)
       for offset in rejected {
         try model.database.execute("DELETE FROM orders WHERE n = \(offset.rawValue + 1)")
       }
       let expected = try model.rows(of: sql)
       try #require(view.folded.values.map(PlainTables.normalize).sorted() == expected, "\(sql)")
-      try #require(sharedRows == view.folded, "\(sql)")
     }
   }
 

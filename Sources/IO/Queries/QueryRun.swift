@@ -340,6 +340,9 @@ final class QueryRun {
     if !wantsSteps { source.take()?.stop() }
     guard !startErasing(after: progress), wantsSteps, !pacer.isPausing else { return }
     do throws(QueryFailure) {
+      if plan?.preventsRollback == true, engine.catalog.layout.version != StoreFormat.latest {
+        throw .temporary("The view continues when the upgrade of the cluster is finished.")
+      }
       if source == nil { source = try makeSource(at: progress.input) }
       if let gone = watchedOutputs.first(where: \.shard.isRemoved) { throw gone.failure }
     } catch {

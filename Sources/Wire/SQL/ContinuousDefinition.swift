@@ -114,7 +114,7 @@ package struct ContinuousDefinition: Sendable, Equatable {
   package var windowFilter: String?
   /// Whether a window stores partial aggregates instead of records, if its statement allows that.
   package var usesPanes = false
-  /// Whether `DISTINCT` aggregates with the same argument store each value once, if the statement has such.
+  /// Whether the state was created with shared `DISTINCT` values. Only `StateMigration` reads this.
   package var sharesDistinctValues = false
   /// A view with this interval stores its inputs and runs its statement again, instead of maintaining the result.
   package var refreshMilliseconds: Int64?
@@ -180,12 +180,14 @@ package struct ContinuousPlan: Sendable, Equatable {
   package var usesEventTime: Bool
   package var usesPanes = false
   package var sharesDistinctValues = false
+  /// Whether steps convert the state to a form that the previous release cannot read.
+  package var preventsRollback = false
   /// For each `GROUP BY` term of a view, the result column that shows it, or an empty name. The list is empty if no
   /// column shows the first term.
   package var keyColumns: [String] = []
   package var warnings: [String] = []
   /// The statements that maintain a view, in the order in which they run. It is empty if the view's own statement is
-  /// maintained as it stands, which is all that releases without stages can do.
+  /// maintained as it stands.
   package var stages: [String] = []
   /// Whether the rows of a view can change without a new record.
   package var readsClock = false

@@ -25,10 +25,16 @@ package final class StatementEvaluator: StepEvaluator {
     var plan = statement.makePlan()
     plan.isStateless = evaluator is PerRecordOperator && latestTables.isEmpty
     plan.usesPanes = eventTime?.usesPanes == true
-    plan.sharesDistinctValues = (evaluator as? AggregateView)?.sharesDistinctEntries == true
+    plan.sharesDistinctValues = (evaluator as? AggregateView)?.sharedDistinctLayout != nil
     let keyColumns = evaluator.keyResults.map { result in result.map { plan.columns[$0] } ?? "" }
     if keyColumns.first?.isEmpty == false { plan.keyColumns = keyColumns }
     self.plan = plan
+  }
+
+  package var definition: ContinuousDefinition { statement.definition }
+  /// Nil unless several `DISTINCT` aggregates share their values.
+  package var sharedDistinctLayout: DistinctLayout? {
+    (evaluator as? AggregateView)?.sharedDistinctLayout
   }
 
   package func stageRows() -> [Int] { [] }

@@ -3,7 +3,7 @@ import CSQLite
 import Glibc
 import Wire
 
-typealias RawBytes = UnsafeRawBufferPointer
+package typealias RawBytes = UnsafeRawBufferPointer
 
 /// All-zero memory is a valid empty buffer, so one can be stored in an aggregate's context. The owner calls `free`.
 struct HeapBytes {

@@ -8,6 +8,7 @@
 // The methods mirror `ContinuousSession`, which states their contract. See docs/sql-reference.md for the semantics.
 import NIOCore
 import SQLErasure
+import StateMigrations
 import Wire
 
 /// After `step`, `replay` or `commit` has thrown, the caller must release the engine, which rolls back.
@@ -19,6 +20,8 @@ package final class ContinuousEngine {
   private let replacement: (any StepEvaluator)?
   /// Nil once the file is known to match the definition.
   private var pendingSwitch: StatementSwitch?
+  /// Empty once the state is known to have the current form.
+  private var migrations: [StateMigration]
   /// The erasure whose search has begun.
   private var eraser: StateEraser?
   private let reader: ViewFileReader
@@ -95,9 +98,10 @@ package final class ContinuousEngine {
     reader = ViewFileReader(of: state)
     var size = try state.size()
     size.stageRows = try current.stageRows()
-    opening = SessionOpening(
-      plan: Self.plan(current.plan, replacement: replacement?.plan), version: try state.version(),
-      size: size)
+    migrations = [current, replacement].compactMap { $0.flatMap { StateMigration($0, in: state) } }
+    var plan = Self.plan(current.plan, replacement: replacement?.plan)
+    plan.preventsRollback = migrations.contains(where: \.preventsRollback)
+    opening = SessionOpening(plan: plan, version: try state.version(), size: size)
   }
 
   deinit {
@@ -133,6 +137,7 @@ package final class ContinuousEngine {
 
   package func search(_ request: StateErasureRequest?) throws(SQLError) -> StateSearchProgress {
     if let request {
+      for migration in migrations where try migration.isPending { return .postponed }
       if try StateEraser.mustWait(for: current, in: state) { return .postponed }
       let evaluators: [any StepEvaluator] = replacement.map { [current, $0] } ?? [current]
       eraser = StateEraser(request, evaluators: evaluators, in: state)
@@ -185,6 +190,12 @@ package final class ContinuousEngine {
       return combined
     }
     pendingSwitch = nil
+    while let migration = migrations.last {
+      try migration.advance()
+      combined.hasMore = try migration.isPending
+      guard !combined.hasMore else { return combined }
+      migrations.removeLast()
+    }
     guard let replacement else {
       return try current.run(step, recordBytesMax: recordBytesMax, timeLimit: timeLimit)
     }

@@ -159,6 +159,7 @@ extension ContinuousPlan: MessageStruct {
     code(&usesEventTime)
     code(&usesPanes)
     code(&sharesDistinctValues)
+    code(&preventsRollback)
     code(&keyColumns)
     code(&warnings)
     code(&stages)

@@ -24,14 +24,14 @@ protocol TimeGrouping: AnyObject {
 }
 
 /// The byte that follows `Keyspace.eventTime` in a key.
-enum EventTimeKey: UInt8 {
+package enum EventTimeKey: UInt8 {
   case watermark, closedWindows, sessionsByGroup, sessionsByEnd
   /// See `Emitter.writtenRows`.
   case writtenRows
   /// A stored time before which source records are rejected, because their joined records are no longer held.
   case earliestSource
 
-  var prefix: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue]) }
+  package var prefix: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue]) }
   var end: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue + 1]) }
 }
 
@@ -116,10 +116,6 @@ final class EventTimeOperator: ContinuousOperator {
 
   private func advanceWatermark(to requested: Int64?) throws(SQLError) -> Int64 {
     let stored = try state.time(.watermark)
-    if statement.definition.window == nil, try state.get(EventTimeKey.earliestSource.prefix) == nil
-    {
-      try state.setTime(.earliestSource, to: stored)
-    }
     guard let requested, case let watermark = min(requested, EventTime.afterAll), watermark > stored
     else { return stored }
     try state.setTime(.watermark, to: watermark)
@@ -251,7 +247,7 @@ extension StateFile {
   var isInTransaction: Bool { sqlite3_get_autocommit(connection.handle) == 0 }
 
   /// Returns a stored time, or `EventTime.beforeAll`.
-  func time(_ key: EventTimeKey) throws(SQLError) -> Int64 {
+  package func time(_ key: EventTimeKey) throws(SQLError) -> Int64 {
     let key = key.prefix
     defer { withExtendedLifetime(key) {} }
     guard var decoder = try get(key.rawBytes).map(StateDecoder.init) else {
@@ -260,7 +256,7 @@ extension StateFile {
     return decoder.ordered()
   }
 
-  func setTime(_ key: EventTimeKey, to time: Int64) throws(SQLError) {
+  package func setTime(_ key: EventTimeKey, to time: Int64) throws(SQLError) {
     try put(key.prefix, time: time)
   }
 

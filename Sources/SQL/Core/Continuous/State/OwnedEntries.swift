@@ -3,9 +3,9 @@ import NIOCore
 import Wire
 
 extension StateFile {
-  typealias OwnedEntry = (key: ByteBuffer, value: ByteBuffer)
+  package typealias OwnedEntry = (key: ByteBuffer, value: ByteBuffer)
 
-  func get(_ key: ByteBuffer) throws(SQLError) -> ByteBuffer? {
+  package func get(_ key: ByteBuffer) throws(SQLError) -> ByteBuffer? {
     defer { withExtendedLifetime(key) {} }
     return try get(key.rawBytes).map { ByteBuffer(bytes: $0) }
   }
@@ -16,7 +16,7 @@ extension StateFile {
   }
 
   /// Returns the first entries of the range, and about 2 MiB at most.
-  func first(_ count: Int, in keys: KeyRange) throws(SQLError) -> [OwnedEntry] {
+  package func first(_ count: Int, in keys: KeyRange) throws(SQLError) -> [OwnedEntry] {
     defer { withExtendedLifetime(keys) {} }
     var (entries, bytes) = ([OwnedEntry](), 0)
     try scan(from: keys.start.rawBytes, to: keys.end.rawBytes) { entry in
@@ -27,7 +27,7 @@ extension StateFile {
     return entries
   }
 
-  func put(_ key: ByteBuffer, _ value: ByteBuffer) throws(SQLError) {
+  package func put(_ key: ByteBuffer, _ value: ByteBuffer) throws(SQLError) {
     defer { withExtendedLifetime((key, value)) {} }
     try put(key.rawBytes, value.rawBytes)
   }
@@ -38,7 +38,7 @@ extension StateFile {
     try put(key, value)
   }
 
-  func delete(_ key: ByteBuffer) throws(SQLError) {
+  package func delete(_ key: ByteBuffer) throws(SQLError) {
     defer { withExtendedLifetime(key) {} }
     try delete(key.rawBytes)
   }
@@ -52,15 +52,15 @@ extension StateFile {
 
 extension ByteBuffer {
   /// The lowest key that follows this one.
-  var successor: ByteBuffer { followed(by: ByteBuffer(integer: UInt8(0))) }
+  package var successor: ByteBuffer { followed(by: ByteBuffer(integer: UInt8(0))) }
 
-  func dropping(first count: Int) -> ByteBuffer {
+  package func dropping(first count: Int) -> ByteBuffer {
     var rest = self
     rest.moveReaderIndex(forwardBy: count)
     return rest
   }
 
-  func precedes(_ other: ByteBuffer) -> Bool {
+  package func precedes(_ other: ByteBuffer) -> Bool {
     withUnsafeReadableBytes { bytes in other.withUnsafeReadableBytes(bytes.precedes) }
   }
 }

@@ -3,7 +3,7 @@ import NIOCore
 import Wire
 
 /// The first byte of a key.
-enum Keyspace: UInt8 {
+package enum Keyspace: UInt8 {
   /// The number of rows that `StateSize` reports.
   case rowCount = 0
   /// The groups of a view that have a row.
@@ -38,6 +38,8 @@ enum Keyspace: UInt8 {
   case stageCounts = 15
   /// Exists while the rows of a view with `refresh` match its stored inputs.
   case refresh = 16
+  /// The progress of `StateMigration`.
+  case migration = 17
 
   func byte(in bank: StateBank) -> UInt8 { bank.rawValue + rawValue }
 }
@@ -73,9 +75,9 @@ struct KeyScope {
 }
 
 /// The keys from `start` to before `end`.
-struct KeyRange {
-  var start: ByteBuffer
-  var end: ByteBuffer
+package struct KeyRange {
+  package var start: ByteBuffer
+  package var end: ByteBuffer
 }
 
 extension KeyRange {
@@ -87,7 +89,7 @@ extension KeyRange {
     self.init(start: prefix, end: ByteBuffer(bytes: end))
   }
 
-  init(_ keyspace: Keyspace, in bank: StateBank) {
+  package init(_ keyspace: Keyspace, in bank: StateBank) {
     self.init(prefix: ByteBuffer(integer: keyspace.byte(in: bank)))
   }
 }
@@ -106,7 +108,7 @@ extension ByteBuffer {
   }
 
   /// Returns what `body` reads from the bytes.
-  func decode<Value>(_ body: (inout StateDecoder) -> Value) -> Value {
+  package func decode<Value>(_ body: (inout StateDecoder) -> Value) -> Value {
     withUnsafeReadableBytes { bytes in
       var decoder = StateDecoder(bytes)
       return body(&decoder)
@@ -130,7 +132,7 @@ extension ByteBuffer {
 }
 
 /// Reads what the methods above wrote. Past the end it returns zeros and sets `isTruncated`.
-struct StateDecoder {
+package struct StateDecoder {
   private(set) var isTruncated = false
   private let bytes: RawBytes
   private var position = 0
@@ -138,7 +140,7 @@ struct StateDecoder {
   init(_ bytes: RawBytes) { self.bytes = bytes }
 
   var isAtEnd: Bool { position >= bytes.count }
-  var rest: RawBytes { bytes.part(from: position, to: bytes.count) }
+  package var rest: RawBytes { bytes.part(from: position, to: bytes.count) }
 
   mutating func byte() -> UInt8 { take(1).first ?? 0 }
 
@@ -153,7 +155,7 @@ struct StateDecoder {
     return Int64(bitPattern: number >> 1) ^ -Int64(number & 1)
   }
 
-  mutating func sized() -> RawBytes { take(Int(clamping: varint())) }
+  package mutating func sized() -> RawBytes { take(Int(clamping: varint())) }
 
   mutating func ordered() -> Int64 { Int64(bitPattern: word()) ^ .min }
 

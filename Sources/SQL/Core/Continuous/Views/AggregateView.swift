@@ -43,7 +43,7 @@ final class AggregateView: ContinuousOperator {
 
   /// Whether `DISTINCT` aggregates with the same argument share their values, and small groups keep them in a list.
   /// This selects the stored form, so it must never change for a statement that has state.
-  let sharesDistinctEntries: Bool
+  private let sharesDistinctEntries: Bool
 
   private let plan: AggregatePlan
   private let slots: [SlotInputs.Slot]
@@ -77,7 +77,7 @@ final class AggregateView: ContinuousOperator {
 
   init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
     plan = try AggregatePlan(outline, compiled: statement.compiled)
-    let inputs = SlotInputs(plan, sharesSets: statement.definition.sharesDistinctValues)
+    let inputs = SlotInputs(plan)
     (slots, distinctSets) = (inputs.slots, inputs.sets)
     sharesDistinctEntries = inputs.sets.contains { $0.count > 1 }
     columns = Array(repeating: (nil, true), count: inputs.columns.count)
@@ -97,6 +97,13 @@ final class AggregateView: ContinuousOperator {
   }
 
   var keyResults: [Int?] { plan.keyResults }
+
+  var sharedDistinctLayout: DistinctLayout? {
+    guard sharesDistinctEntries else { return nil }
+    return DistinctLayout(
+      sets: distinctSets, groups: store.groupKeyspaces, values: store.distinctKeyspace,
+      accumulators: store.accumulators)
+  }
 
   func trace(ofInput input: Int) -> InputTrace {
     plan.rowKeyLayout(of: source.table).map { InputTrace(rowKey: $0) } ?? .ungrouped

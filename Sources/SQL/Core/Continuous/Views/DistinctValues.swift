@@ -3,6 +3,16 @@ import NIOCore
 import SQLErasure
 import Wire
 
+/// Where a view stores its groups and their `DISTINCT` values.
+package struct DistinctLayout {
+  /// The slots of each set.
+  package let sets: [[Int]]
+  package let groups: [KeyRange]
+  package let values: KeyRange
+  /// Returns the end of a group's stored value that follows its row and times.
+  package let accumulators: (RawBytes) -> RawBytes
+}
+
 /// Each value of a set has one bit for each aggregate that shares the set. A group keeps its values either in a short
 /// list that is stored with its accumulators, or in entries of `Keyspace.distinctValues`, but never in both.
 /// See docs/dev/formats.md.

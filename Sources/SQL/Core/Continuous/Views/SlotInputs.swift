@@ -32,9 +32,9 @@ struct SlotInputs {
   private(set) var columns: [String] = []
   private var positions: [Column: Int] = [:]
 
-  /// - Parameter sharesSets: Whether up to eight `DISTINCT` aggregates with the same argument share a set. The
-  ///   assignment of sets and bits is part of the stored state.
-  init(_ plan: AggregatePlan, sharesSets: Bool) {
+  /// Up to eight `DISTINCT` aggregates with the same argument share a set. The assignment of sets and bits is part of
+  /// the stored state.
+  init(_ plan: AggregatePlan) {
     columns = Array(plan.inputColumns[..<plan.termCount])
     for (position, sql) in columns.enumerated() { positions[Column(sql: sql)] = position }
     // A filter must still prevent the errors and warnings of an argument that nothing else evaluates.
@@ -63,7 +63,7 @@ struct SlotInputs {
         input.bit = 1 << sets[set].count
         sets[set].append(index)
         input.set = sets[set][0]
-        openSets[slot.argument] = sharesSets && sets[set].count < UInt8.bitWidth ? set : nil
+        openSets[slot.argument] = sets[set].count < UInt8.bitWidth ? set : nil
       }
       slots.append(input)
     }

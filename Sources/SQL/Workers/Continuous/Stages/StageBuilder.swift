@@ -45,7 +45,6 @@ struct StageBuilder {
     }
     definition.parameters = planner.parameters
     definition.per = block.per
-    definition.sharesDistinctValues = true
     definition.statementNumber = view.statementNumber
     definition.joins = view.joins.filter { join in relations.contains { $0.name == join.table } }
     definition.declaredTables = relations.map { .init(name: $0.name, columns: $0.declaredColumns) }
