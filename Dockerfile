@@ -1,6 +1,6 @@
 # The container image of the Millrace server. See docs/install.md. To build and run it:
 #   docker build -t millrace .
-#   docker run -d --name millrace -p 127.0.0.1:8420:8420 -v millrace:/data -e MILLRACE_INSECURE=true millrace
+#   docker run -d --name millrace -p 127.0.0.1:8420:8420 -v millrace:/data millrace
 ARG SWIFT=swift:6.3-bookworm
 ARG BASE=debian:bookworm-slim
 
@@ -23,7 +23,7 @@ RUN --mount=type=bind,from=package,source=/source/.build/packages,target=/packag
   && useradd --system --uid 8420 --home-dir /data --shell /usr/sbin/nologin millrace \
   && install -d -o millrace -g millrace -m 700 /data
 # The stop timeout is 8 s, because `docker stop` kills the container after 10 s.
-ENV MILLRACE_DATA=/data MILLRACE_LISTEN=0.0.0.0:8420 MILLRACE_STOP_TIMEOUT=8s
+ENV MILLRACE_DATA=/data MILLRACE_LISTEN=0.0.0.0:8420 MILLRACE_STOP_TIMEOUT=8s MILLRACE_CREATE_FIRST_TOKEN=true
 USER 8420
 VOLUME /data
 EXPOSE 8420

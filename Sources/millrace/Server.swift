@@ -406,8 +406,9 @@ extension Configuration {
     gateway.longPollTimeout = longPollTimeout
     // Compression may use half of the cores, which leaves the rest to the event loops.
     gateway.compressionThreads = max(1, Cores.allowed / 2)
-    // With `--insecure`, any Host header is accepted, and access control is left to the network.
-    gateway.loopbackHostsOnly = !insecure
+    // A web page cannot present a client certificate to a server that has another name.
+    gateway.checksHost = tlsClientCA == nil || !insecure
+    (gateway.allowedHosts, gateway.allowsAddressesAsHost) = (allowedHosts, insecure)
     gateway.alwaysRequiresAuthentication = needsTokens || signed.isOn
     gateway.alwaysAudits = audit
     gateway.metricsAreOpen = openMetrics

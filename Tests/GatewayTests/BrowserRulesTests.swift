@@ -17,7 +17,7 @@ private func head(
 private func rules(_ origins: [String] = [], loopbackOnly: Bool = true) -> BrowserRules {
   var configuration = GatewayConfiguration()
   configuration.allowedOrigins = origins
-  configuration.loopbackHostsOnly = loopbackOnly
+  configuration.checksHost = loopbackOnly
   return BrowserRules(configuration)
 }
 

@@ -31,7 +31,7 @@ package enum ClientCommands {
     [
       TokensList.self, ShowCommand<TokenKind>.self, TokensResources.self, TokensChange.self,
       TokensRotate.self,
-      DeleteCommand<TokenKind>.self,
+      TokensDelete.self,
     ]
   }
 }

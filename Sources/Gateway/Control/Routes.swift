@@ -39,6 +39,9 @@ enum Routes {
       "GET", "/v1/streams/{stream}/erasures", "listErasures", async: ErasureHandlers.list,
       .refreshesCatalog, on: .stream, needs: .inspectErasures),
     Route(
+      "POST", "/v1/streams/{stream}/erasures:dismiss", "dismissErasureCopies",
+      async: IncompleteErasures.dismiss, .refreshesCatalog, on: .stream, needs: .eraseStreams),
+    Route(
       "GET", "/v1/streams/{stream}/erasures/{erasure}", "getErasure", async: ErasureHandlers.get,
       .refreshesCatalog, on: .stream, needs: .inspectErasures),
     Route(
@@ -410,7 +413,8 @@ enum Routes {
       "PATCH", "/v1/tokens/{token}", "changeToken", async: TokenHandlers.change, .refreshesCatalog,
       needs: .admin),
     Route(
-      "DELETE", "/v1/tokens/{token}", "deleteToken", async: TokenHandlers.delete, .refreshesCatalog,
+      "DELETE", "/v1/tokens/{token}", "deleteToken", async: RevocationHandler.delete,
+      .refreshesCatalog,
       needs: .admin),
     Route(
       "GET", "/v1/tokens/{token}/resources", "listTokenResources", RelatedResources.ofToken,

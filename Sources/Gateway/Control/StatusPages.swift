@@ -12,7 +12,7 @@ package final class StatusPages {
   ///   loopback from DNS rebinding.
   package init(loopbackHostsOnly: Bool) {
     var configuration = GatewayConfiguration()
-    configuration.loopbackHostsOnly = loopbackHostsOnly
+    configuration.checksHost = loopbackHostsOnly
     rules = BrowserRules(configuration)
   }
 

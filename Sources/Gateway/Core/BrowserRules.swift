@@ -4,7 +4,7 @@ import Wire
 
 /// A web page can make a browser send requests to any address, including loopback. Three rules prevent abuse:
 /// - The Origin must be this server or a configured origin.
-/// - Without authentication, the Host must be a loopback name, which prevents DNS rebinding.
+/// - Without authentication, the Host must be a loopback name or a configured one, which prevents DNS rebinding.
 /// - Form content types are rejected, because browsers send them without a preflight request. A route that
 ///   changes nothing can opt out of this rule. So can an append whose URL names the real format, unless another
 ///   site may have caused it.
@@ -13,7 +13,9 @@ package struct BrowserRules: Sendable {
   private let patterns: [OriginPattern]
   private let anyOrigin: Bool
   private let hasCORS: Bool
-  private let loopbackHostsOnly: Bool
+  private let checksHost: Bool
+  private let allowedHosts: [String]
+  private let allowsAddresses: Bool
 
   package init(_ configuration: GatewayConfiguration) {
     let entries = configuration.allowedOrigins
@@ -21,7 +23,8 @@ package struct BrowserRules: Sendable {
     patterns = entries.compactMap { try? OriginPattern($0) }
     anyOrigin = entries.contains("*")
     hasCORS = !entries.isEmpty
-    loopbackHostsOnly = configuration.loopbackHostsOnly
+    (checksHost, allowsAddresses) = (configuration.checksHost, configuration.allowsAddressesAsHost)
+    allowedHosts = configuration.allowedHosts.map { $0.lowercased() }
   }
 
   /// Browsers send an origin in lower case, and without the scheme's default port.
@@ -55,16 +58,20 @@ package struct BrowserRules: Sendable {
 
   /// A missing Host is allowed, because only HTTP/1.0 can omit it and browsers do not use that version.
   func isAllowedHost(_ head: RequestHead) -> Bool {
-    !loopbackHostsOnly || head.authority.isEmpty || Self.isLoopback(head.authority)
+    if !checksHost || head.authority.isEmpty || Self.isLoopback(head.authority) { return true }
+    let host = head.authority.prefix { $0 != ":" }.lowercased()
+    let isAddress = host.hasPrefix("[") || host.utf8.allSatisfy { "0123456789.".utf8.contains($0) }
+    return isAddress && allowsAddresses
+      || allowedHosts.contains { $0.hasPrefix("*.") ? host.hasSuffix($0.dropFirst()) : host == $0 }
   }
 
   private func checkHost(_ head: RequestHead) throws(Problem) {
     guard isAllowedHost(head) else {
       throw Problem(
         .foreignHost,
-        "The host \(head.authority) is not allowed. Until a token exists, this server accepts only "
-          + "localhost, 127.0.0.1 and [::1]. Create a token (millrace tokens create) to allow any "
-          + "host name, or configure your proxy to send Host: 127.0.0.1.",
+        "The host \(head.authority) is not allowed. Without authentication, this server "
+          + "accepts only localhost, 127.0.0.1, [::1] and the names in allowed-hosts. Create a "
+          + "token (millrace tokens create) to allow any host name, or add this one there.",
         facts: [("host", .text(head.authority))])
     }
   }

@@ -41,9 +41,13 @@ package struct GatewayConfiguration: Sendable, Equatable {
   package var certificatesAreTokens = false
   /// Serves `/metrics` without authentication.
   package var metricsAreOpen = false
-  /// Accepts only loopback names as Host while no token exists. This stops web pages from reaching an unauthenticated
-  /// server through DNS rebinding.
-  package var loopbackHostsOnly = true
+  /// Accepts only loopback names and `allowedHosts` as Host while authentication is off. This stops web pages from
+  /// reaching the server through DNS rebinding.
+  package var checksHost = true
+  /// Names, or patterns such as `*.example.com`.
+  package var allowedHosts: [String] = []
+  /// Whether Host may also be any IP address, which a web page cannot rebind.
+  package var allowsAddressesAsHost = false
   /// The idle time after which a live response gets a heartbeat.
   package var heartbeatInterval = Duration.seconds(15)
   /// The reconnection delay that is sent to browsers in the `retry:` field.

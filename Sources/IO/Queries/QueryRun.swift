@@ -51,6 +51,8 @@ final class QueryRun {
   var retracts = true
   /// The state is restated until it starts after this offset of the journal.
   var compactsPast: Offset?
+  /// If set, the view appends its current rows again, and then calls this with the offset of the first one.
+  var restated: ((Offset) -> Void)?
   /// Called when `erasureJournal` or `isErasurePostponed` has changed.
   var erasureAdvanced: () -> Void = {}
   /// Called after the step of an erasure has been committed.
@@ -97,6 +99,8 @@ final class QueryRun {
   private(set) var lastLookupRecords = 0
   private var keylessShard = 0
   private var erasureStep: ErasureStep?
+  /// The offset of the first restated row, and the key of the last one so far.
+  private var restating: (start: Offset, after: ByteBuffer?)?
   /// Whether the step in progress is a retraction, or only restates the state.
   private var isErasing = false
   /// Whether an ordinary step has followed the postponement of an erasure.
@@ -645,6 +649,10 @@ final class QueryRun {
     guard phase == .idle, let erasures = services.owner.queries?.current(query)?.spec.erasures,
       !erasures.pending.isEmpty, let session = loader?.session as? any ErasingSession
     else { return false }
+    if restated != nil {
+      restateRows(in: session, after: progress)
+      return true
+    }
     if retracts, !isErasurePostponed || hasSteppedSincePostponing,
       let erasure = ErasureStep.next(in: erasures, after: progress.erasure)
     {
@@ -667,6 +675,28 @@ final class QueryRun {
     return true
   }
 
+  /// Appends the next page of the current rows to the view's stream. No other step runs between the pages.
+  private func restateRows(in session: any ErasingSession, after progress: QueryProgress) {
+    (phase, isErasing) = (.evaluating, true)
+    let (start, after) = restating ?? (progress.changes, nil)
+    session.rows(
+      RowsRequest(.page(after: after, rowsMax: 50_000, bytesMax: services.tuning.stepBytes)),
+      reply: resume { run, result in
+        switch result {
+        case .failure(let error): run.fail(QueryFailure(error))
+        case .success(let page) where page.rows.isEmpty:
+          (run.phase, run.isErasing, run.restating) = (.idle, false, nil)
+          run.restated.take()?(start)
+          run.proceed()
+        case .success(let page):
+          var step = StepResult()
+          (step.output, step.size) = (page.rows, run.size)
+          run.restating = (start, page.rows.last?.key)
+          run.commitErasing(step, progress)
+        }
+      })
+  }
+
   private func retract(
     _ erasure: StateErasures.Entry, in session: any ErasingSession, after before: QueryProgress
   ) {
@@ -674,6 +704,8 @@ final class QueryRun {
     if query.spec.settings["refresh"] != nil, hasStepped, source?.planner.isUnpublished == true {
       return postponeErasure()
     }
+    let tails = query.spec.inputs.map { $0.stream.incarnation == erasure.input ? erasure.ends : [] }
+    if erasure.isCorrection, !before.input.hasReached(tails) { return postponeErasure() }
     (phase, isErasing) = (.evaluating, true)
     erasureStep = ErasureStep(erasure, of: query, at: before.input, in: session, services: services)
     { [weak self] outcome in
@@ -703,7 +735,10 @@ final class QueryRun {
   private func postponeErasure() {
     let wasPostponed = isErasurePostponed
     (phase, isErasing, isErasurePostponed, hasSteppedSincePostponing) = (.idle, false, true, false)
-    if !wasPostponed { erasureAdvanced() }
+    if !wasPostponed {
+      erasureAdvanced()
+      changed()
+    }
     proceed()
   }
 

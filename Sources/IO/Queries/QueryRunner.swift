@@ -18,6 +18,9 @@ package final class QueryRunner {
   /// After a retraction has failed, ordinary steps run for this long, because their records may remove the cause.
   private static let retractionPause = Duration.seconds(30)
   static let statementChanged = RowsFailure.interrupted("The view's statement has just changed.")
+  private static let withheld = RowsFailure.stopped(
+    "The rows are withheld until the view has applied an erasure. Repair or resume the view and "
+      + "the views that it reads.")
 
   package private(set) var query: ContinuousQuery
   let reads: RowReads
@@ -44,6 +47,9 @@ package final class QueryRunner {
   private var retractionFailure: QueryFailure?
   /// See `QueryRun.compactsPast`.
   private var compactsPast: Offset?
+  /// Whether an erasure needs the rows of the view to be appended again, and where that last began.
+  private var mustRestate = false
+  private var restatedAt: Offset?
   /// What the last run had committed when a quota ended it, so that an erasure can finish. Nil while there is a run.
   private var endedJournal: ErasureProgress.Journal?
   private var wakeErasureDriver: (() -> Void)?
@@ -82,6 +88,7 @@ package final class QueryRunner {
     run.stepped = { [weak self] in self?.stepped($0, $1) }
     if settings.replacement != nil { run.caughtUp = { [weak self] in self?.adoptReplacement() } }
     (run.retracts, run.compactsPast) = (retractionFailure == nil, compactsPast)
+    if mustRestate { requestRestating(from: run) }
     run.erasureAdvanced = { [weak self] in self?.erasuresChanged() }
     run.retracted = { [weak self] in self?.forgetQuotedRecords() }
     run.retractionFailed = { [weak self] in self?.retractionFailed($0) }
@@ -245,10 +252,45 @@ package final class QueryRunner {
       obstacle = obstacle ?? "The state cannot be changed. \(reason.redactedMessage)"
     } else if run?.isErasurePostponed == true {
       obstacle =
-        "A transaction, snapshot or window is partly published, and the erasure follows its end."
+        "The erasure follows the end of a transaction, snapshot, window or migration, or the "
+        + "changes of an input view."
         + (isStepping ? "" : " Resume the \(query.kind.rawValue).")
     }
-    return ErasureProgress(journal: journal ?? endedJournal, obstacle: obstacle)
+    return ErasureProgress(
+      journal: journal ?? endedJournal, obstacle: obstacle, isStuck: isErasureStuck)
+  }
+
+  private var isErasureStuck: Bool {
+    retractionFailure != nil || !isStepping && (run == nil || run?.isErasurePostponed == true)
+  }
+
+  /// Whether the rows of a view can still have the data of an erased key.
+  private var hasErasedRows: Bool {
+    let applied = run?.progress?.erasure?.id ?? 0
+    return query.kind == .view
+      && query.spec.erasures.pending.contains { $0.retraction == nil && $0.id > applied }
+  }
+
+  /// Returns whether the view's stream has all current rows from `offset` on. If not, they are appended again.
+  package func restateRows(from offset: Offset) -> Bool {
+    if let restatedAt, restatedAt >= offset { return true }
+    guard !mustRestate else { return false }
+    mustRestate = true
+    if let run {
+      requestRestating(from: run)
+      run.setStepping(isStepping)
+    } else {
+      start()
+    }
+    return false
+  }
+
+  private func requestRestating(from run: QueryRun) {
+    run.restated = { [weak self] in
+      guard let self else { return }
+      (restatedAt, mustRestate) = ($0, false)
+      erasuresChanged()
+    }
   }
 
   /// Whether a query at its quota needs a run for an erasure. A new run takes those steps before any ordinary one.
@@ -257,6 +299,7 @@ package final class QueryRunner {
       let erasures = services.owner.queries?.current(query)?.spec.erasures,
       !erasures.pending.isEmpty
     else { return false }
+    if mustRestate { return true }
     if let compactsPast, let start = journal.stateStart, start <= compactsPast { return true }
     return retractionFailure == nil && ErasureStep.next(in: erasures, after: journal.applied) != nil
   }
@@ -402,6 +445,10 @@ package final class QueryRunner {
 
   private func serveReads() {
     guard readHold == nil else { return }
+    guard !hasErasedRows else {
+      if isErasureStuck || query.spec.erasures.isInputStuck { reads.failAll(Self.withheld) }
+      return
+    }
     let (stop, state) = (standstill, status.state)
     func commit(_ progress: QueryProgress) -> RowReads.TableCommit? {
       query.kind == .table ? RowReads.TableCommit(progress) : nil

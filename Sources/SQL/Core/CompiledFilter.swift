@@ -118,8 +118,9 @@ private final class FilterStage {
   init(_ expression: String, _ clause: SQLError.Clause) throws(SQLError) {
     let text = try SQLText(filter: expression, in: clause)
     self.clause = clause
-    statement = try CompiledStatement(
-      text, on: SQLConnection(isDeterministic: true), source: source)
+    let connection = try SQLConnection(isDeterministic: true)
+    connection.isTicket = clause == .pinned
+    statement = try CompiledStatement(text, on: connection, source: source)
     encoder = clause == .projection ? RowEncoder(projection: statement) : nil
   }
 

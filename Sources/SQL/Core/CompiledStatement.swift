@@ -107,7 +107,7 @@ package final class CompiledStatement {
     StatementRewriter(
       sql ?? String(decoding: schema.text.rewritten, as: UTF8.self), columns: columns,
       declaredColumns: declaredColumns, declared: parameterKinds.merging(columnKinds) { $1 },
-      isAdHoc: isAdHoc, isPinned: text.clause == .pinned, on: connection)
+      isAdHoc: isAdHoc, on: connection)
   }
 
   /// Applies the rules of `StatementRewriter`, which leave `text` and the layout of a view's state as they are.
@@ -115,16 +115,23 @@ package final class CompiledStatement {
   func replace(_ statement: inout OpaquePointer?, using rewriter: StatementRewriter?)
     throws(SQLError)
   {
-    if rewriter == nil { connection.checks.notes.insert(StatementRewriter.uncheckedNote) }
+    if rewriter == nil { try acceptUnchecked() }
     guard let rewritten = rewriter?.rewrite() else { return }
     var replacement: OpaquePointer?
     switch sqlite3_prepare_v2(connection.handle, rewritten, -1, &replacement, nil) {
     case SQLITE_OK:
       sqlite3_finalize(statement)
       statement = replacement
-    case SQLITE_ERROR: connection.checks.notes.insert(StatementRewriter.uncheckedNote)
+    case SQLITE_ERROR: try acceptUnchecked()
     case let status: throw connection.takeError(status: status)
     }
+  }
+
+  private func acceptUnchecked() throws(SQLError) {
+    guard !connection.isTicket else {
+      throw text.error("An expression is nested too deeply for a ticket. Simplify it.", at: 0)
+    }
+    connection.checks.notes.insert(StatementRewriter.uncheckedNote)
   }
 
   /// Returns the top-level fields that the statement names for a stream. A field counts for every stream if the text

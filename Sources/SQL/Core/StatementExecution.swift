@@ -35,6 +35,7 @@ final class StatementRun {
     source = StreamSource(host: host, connection: connection)
     connection.deadline = .wallTime(timeLimit)
     connection.yieldsOften = true
+    connection.isTicket = request.isTicket
     var now = timespec()
     clock_gettime(CLOCK_REALTIME, &now)
     connection.statementTime.milliseconds =

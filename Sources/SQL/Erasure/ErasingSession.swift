@@ -9,11 +9,11 @@ package struct InputTrace: Sendable, Equatable {
   package var keepsKey: Bool
   /// Where the keys of a view's rows have the record key, if they do.
   package var rowKey: RowKeyLayout?
-  /// Whether `gap` concerns only the earlier rows in a view's stream, and not its state.
-  package var isGapInHistory = false
+  /// Whether the state loses the key, but any earlier change in a view's stream can have its data.
+  package var replacesHistory = false
 
-  package init(gap: String? = nil, keepsKey: Bool = false, isGapInHistory: Bool = false) {
-    (self.gap, self.keepsKey, self.isGapInHistory) = (gap, keepsKey, isGapInHistory)
+  package init(gap: String? = nil, keepsKey: Bool = false, replacesHistory: Bool = false) {
+    (self.gap, self.keepsKey, self.replacesHistory) = (gap, keepsKey, replacesHistory)
   }
 
   /// Creates the trace of a view that keeps the data of a record only in the rows which have its key.

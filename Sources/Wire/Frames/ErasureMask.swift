@@ -3,6 +3,10 @@ import NIOCore
 
 /// Identifies a record key without containing it.
 package struct ErasedKey: Hashable, Sendable {
+  /// Stands for all keys. A view erases its earlier changes with it, and no client may.
+  package static let everyKey = Array("\0millrace: every key\0".utf8)
+  private static let everyKeyHash = everyKey.withUnsafeBytes { KeyHash.xxh64($0) }
+
   /// The key's XXH64, which selects its shard and is tested against key filters.
   package let hash: UInt64
   package let salt: [UInt8]
@@ -19,6 +23,10 @@ package struct ErasedKey: Hashable, Sendable {
     self.hash = hash
     self.salt = salt
     self.digest = digest
+  }
+
+  package var isEveryKey: Bool {
+    hash == Self.everyKeyHash && self == ErasedKey(Self.everyKey, salt: salt)
   }
 
   package func matches(_ key: UnsafeRawBufferPointer) -> Bool {
@@ -46,21 +54,29 @@ package struct ErasureMask: Equatable, Sendable {
   package let generation: UInt64
   /// No record at or after this offset matches.
   package let end: Offset
-  /// The XXH64 of each key, in ascending order.
-  package let keyHashes: [UInt64]
+  /// The XXH64 of each key, in ascending order. Nil if any key can match.
+  package let keyHashes: [UInt64]?
+  /// The offsets before which all records match, and before which all but deletes do.
+  private let everyKeyEnd: Offset
+  private let everyRowEnd: Offset
   private let entriesByHash: [UInt64: [Entry]]
 
   package init(generation: UInt64, entries: [Entry]) {
     self.generation = generation
     end = entries.map(\.end).max() ?? .zero
     entriesByHash = Dictionary(grouping: entries, by: \.key.hash)
-    keyHashes = entriesByHash.keys.sorted()
+    let wildcards = entries.filter(\.key.isEveryKey)
+    everyKeyEnd = wildcards.filter { !$0.keepsDeletes }.map(\.end).max() ?? .zero
+    everyRowEnd = wildcards.map(\.end).max() ?? .zero
+    keyHashes = wildcards.isEmpty ? entriesByHash.keys.sorted() : nil
   }
 
   package func matches(_ record: RecordView) -> Bool {
-    guard record.offset < end, let key = record.key,
-      let entries = entriesByHash[KeyHash.xxh64(key)]
-    else { return false }
+    guard record.offset < end, let key = record.key else { return false }
+    if record.offset < everyKeyEnd || record.offset < everyRowEnd && !record.deletesKey {
+      return true
+    }
+    guard let entries = entriesByHash[KeyHash.xxh64(key)] else { return false }
     return entries.contains {
       record.offset < $0.end && $0.key.matches(key) && !($0.keepsDeletes && record.deletesKey)
     }

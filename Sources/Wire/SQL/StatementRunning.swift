@@ -22,6 +22,8 @@ package struct SQLStatement: Sendable {
   package var format: RowFormat
   /// If set, a result with more rows is an error.
   package var rowsMax: Int?
+  /// Whether the statement comes from a ticket, and decides what its holder may see.
+  package var isTicket = false
   /// The name of the client's token. It is not sent to the worker.
   package var client: String?
 

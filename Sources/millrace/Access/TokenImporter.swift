@@ -38,14 +38,61 @@ final class TokenImporter: Sendable {
   /// Imports the existing tokens. Fails if the listen address requires authentication and none is configured.
   func open() async throws(StartFailure) {
     try readOperatorFile()
+    await importAll()
+    if configuration.createFirstToken, configuration.needsTokens, !configuration.signed.isOn,
+      !engine.requiresAuthentication
+    {
+      try writeFirstToken()
+      await importAll()
+    }
+    if configuration.signed.isOn || configuration.adminTokenFile != nil {
+      await rememberAuthentication()
+    } else if !engine.hasTokens, configuration.needsTokens {
+      thread.stop()
+      throw StartFailure(notToListenOn: configuration.listen, data: configuration.data)
+    } else if !engine.hasTokens, engine.requiresAuthentication {
+      logger.error(
+        """
+        this store requires authentication, but the server has no token, admin-token-file or JWT \
+        settings, so it rejects all clients; restore those settings, or run `millrace tokens create`
+        """)
+    }
+    schedulePoll()
+  }
+
+  private func importAll() async {
     await withCheckedContinuation { continuation in
       thread.execute { [self] in poll { continuation.resume() } }
     }
-    if configuration.needsTokens, !engine.hasTokens, !configuration.signed.isOn {
-      thread.stop()
-      throw StartFailure(notToListenOn: configuration.listen, data: configuration.data)
+  }
+
+  /// These credentials are not in the store, so a start without their settings must find that they existed.
+  private func rememberAuthentication() async {
+    let error: MetaError? = await withCheckedContinuation { continuation in
+      engine.catalog.layout.set(.authentication, on: thread) { continuation.resume(returning: $0) }
     }
-    schedulePoll()
+    guard let error else { return }
+    logger.warning(
+      "cannot record that authentication is required; the next start retries: \(error)")
+  }
+
+  /// The secret is stored first, so that no crash leaves a token whose secret is lost.
+  private func writeFirstToken() throws(StartFailure) {
+    let (secret, path) = (TokenSecret.generate(), "\(configuration.data)/admin-token")
+    let seed = TokenSeed(
+      "admin", .everything, expiresAt: nil, hash: secret.hash, createdAt: SystemTime().now)
+    mkdir(folder, 0o700)
+    do throws(FileFault) {
+      try SmallFile.replace(path, with: (secret.text + "\n").utf8, mode: 0o600)
+      try SmallFile.replace(
+        "\(folder)/\(seed.name)", with: seed.encoded, mode: 0o600, suffix: Self.unfinished)
+    } catch {
+      thread.stop()
+      throw StartFailure(
+        reason: "cannot write the first token to \(configuration.data): \(error)",
+        hint: "Check the free space and the permissions of the data directory.")
+    }
+    logger.notice("created the token admin; its secret is in \(path)")
   }
 
   func close() {

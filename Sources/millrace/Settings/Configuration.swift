@@ -40,6 +40,15 @@ struct Configuration: Sendable, Equatable {
   var adminTokenFile: String? = nil
   @Declared(
     .toggle(
+      "create-first-token",
+      """
+      If the listen address requires authentication and none was ever configured, create the token \
+      admin and write its secret to the file admin-token in the data directory.
+      """,
+      \.createFirstToken))
+  var createFirstToken: Bool = false
+  @Declared(
+    .toggle(
       "open-metrics", "Make /metrics public: serve it without authentication.", \.openMetrics))
   var openMetrics: Bool = false
   @Declared(
@@ -56,6 +65,24 @@ struct Configuration: Sendable, Equatable {
       """,
       \.insecure))
   var insecure: Bool = false
+  @Declared(
+    .list(
+      "allowed-hosts", "NAME,…",
+      """
+      Host names under which a server without authentication can be reached, besides localhost. \
+      Use *.example.com for all subdomains.
+      """,
+      \.allowedHosts
+    ) { name throws(Setting.Rejection) in
+      let labels = name.hasPrefix("*.") ? name.dropFirst(2) : name[...]
+      if labels.isEmpty || !labels.allSatisfy({ $0.isLetter || $0.isNumber || "-._".contains($0) })
+      {
+        throw Setting.Rejection(
+          reason: "\(name) is not a host name",
+          hint: "Use a name without a scheme or port, such as millrace.internal or *.example.com.")
+      }
+    })
+  var allowedHosts: [String] = []
   @Declared(
     .toggle(
       "truncate-damaged",

@@ -121,9 +121,7 @@ enum ConnectorKind: ResourceKind {
 enum TokenKind: ResourceKind {
   static let collection = "tokens"
   static let singular = "token"
-  static let deletionEffect = "immediately. Requests that use it are then rejected"
-  static let forceHelp: String? =
-    "Delete the token even if it is the last one that can create other tokens."
+  static let deletionEffect = "immediately, and pause the webhooks and destinations it configured"
 }
 
 struct ShowCommand<K: ResourceKind>: ClientCommand {

@@ -7,11 +7,11 @@ struct StreamsErase: ClientCommand {
     commandName: "erase", abstract: "Permanently erase the records of a key.",
     discussion: """
         millrace streams erase orders --key user-7 --dry-run
-        millrace streams erase orders --key user-7 --cascade --wait
+        millrace streams erase orders --key user-7 --wait
 
       The records become unreadable at once, and their bytes are removed later. The output lists \
-      the places that may still hold copies. Requires the scope `streams:erase`, and with \
-      --cascade a scope for each resource that it changes.
+      the places that may still hold copies. Requires the scope `streams:erase`, and \
+      a scope for each resource that it changes.
 
       \(ExitCodes.help)
       """)
@@ -26,8 +26,10 @@ struct StreamsErase: ClientCommand {
       your shell history.
       """, valueName: "FILE"))
   var keyFile: [String] = []
-  @Flag(help: "Also erase the key from the tables, views, queries and streams that it has reached.")
-  var cascade = false
+  @Flag(
+    inversion: .prefixedNo,
+    help: "Also erase the key from the tables, views, queries and streams that it has reached.")
+  var cascade = true
   @Flag(help: "Count the records and list possible copies, but erase nothing.") var dryRun = false
   @Flag(help: "Wait until the bytes are removed, which can take hours or days.") var wait = false
   @OptionGroup var confirmation: ConfirmationOptions
@@ -110,7 +112,7 @@ struct StreamsErase: ClientCommand {
     -> JSONValue
   {
     var body: JSONObject = ["keys": .array(keys.map(JSONValue.string))]
-    if cascade { body["cascade"] = true }
+    body["cascade"] = .bool(cascade)
     var request = ClientRequest(
       "POST", ClientRequest.path("streams", name + ":erase"), json: .object(body),
       isIdempotent: true)
@@ -152,10 +154,19 @@ struct StreamsErasures: ClientCommand {
 
   @Argument(help: "Stream name.") var name: String
   @Flag(help: "First wait until the bytes of all current erasures are removed.") var wait = false
+  @Option(
+    help: ArgumentHelp(
+      "First accept the copies that this erasure has left, or those of `all`.", valueName: "ID"))
+  var dismiss: String?
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
     let path = ClientRequest.path("streams", name, "erasures")
+    if let dismiss {
+      let query = dismiss == "all" ? [] : [(name: "erasure", value: dismiss)]
+      _ = try response.client().send(
+        ClientRequest("POST", path + ":dismiss", query: query, isIdempotent: true))
+    }
     if wait {
       let client = try response.client()
       // A cascade can finish after a later erasure. The command also fails if the newest erasure is incomplete.
@@ -169,13 +180,20 @@ struct StreamsErasures: ClientCommand {
       [
         Column("ID", "id"), Column("STATE", "state"), Column(">KEYS", "key_count"),
         Column("REQUESTED", "requested_at"), Column("COMPLETED", "completed_at"),
-        Column("WAITING FOR", cell: waitingFor), Column("WARNING", "warning"),
+        Column("WAITING FOR", cell: waitingFor), Column("COPIES", cell: copies),
+        Column("WARNING", "warning"),
       ], none: "No key has been erased from this stream.")
   }
 }
 
 private func waitingFor(_ erasure: JSONValue) -> String {
   (erasure["waiting_for"]?.asArray ?? []).map(\.displayText).joined(separator: " ")
+}
+
+private func copies(_ erasure: JSONValue) -> String {
+  (erasure["copies"]?.asArray ?? []).map { copy in
+    [copy["type"], copy["name"]].compactMap { $0?.asString }.joined(separator: " ")
+  }.joined(separator: ", ")
 }
 
 extension Client {
@@ -188,7 +206,12 @@ extension Client {
     var (erasure, reported, pause) = (erasure, [String](), Duration.milliseconds(200))
     while erasure["state"] != "done" {
       guard erasure["state"] != "incomplete" else {
-        let reasons = [waitingFor(erasure), erasure["warning"]?.asString ?? ""]
+        var reasons = [waitingFor(erasure), erasure["warning"]?.asString ?? ""]
+        if erasure["copies"] != nil {
+          reasons.append(
+            "Copies remain in: \(copies(erasure)). Erase them, and then run `millrace streams "
+              + "erasures \(stream) --dismiss \(erasure["id"]?.displayText ?? "")`.")
+        }
         throw CommandError(
           "the erasure is incomplete", hint: reasons.filter { !$0.isEmpty }.joined(separator: " "))
       }

@@ -104,6 +104,49 @@ struct TokensRotate: ClientCommand {
   }
 }
 
+struct TokensDelete: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "delete", abstract: "Delete a token \(TokenKind.deletionEffect).",
+    discussion: ExitCodes.help, aliases: ["rm"])
+
+  @Argument(help: "Token name.") var name: String
+  @Flag(help: "Delete the token even if it is the last one that can create other tokens.")
+  var force = false
+  @Option(
+    help: ArgumentHelp(
+      "Keep the token's webhooks and destinations running, under this token.", valueName: "TOKEN"))
+  var handOverTo: String?
+  @Flag(help: "With the last token, also turn authentication off, which gives every client access.")
+  var disableAuthentication = false
+  @OptionGroup var confirmation: ConfirmationOptions
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    let server = try response.serverOptions.server()
+    if !force { try confirmation.confirm("Delete token \"\(name)\" on \(server.url)?") }
+    var query = handOverTo.map { [(name: "hand_over_to", value: $0)] } ?? []
+    if force { query.append(("force", "true")) }
+    if disableAuthentication { query.append(("disable_authentication", "true")) }
+    // A repeated request would report that the token does not exist.
+    let request = ClientRequest(
+      "DELETE", ClientRequest.path("tokens", name), query: query, isIdempotent: false)
+    let client = Client(server)
+    let result = try client.send(request)
+    guard !response.json else {
+      if !result.body.isEmpty { Terminal.output.write(json: result.body) }
+      return
+    }
+    let affected: JSONValue = result.body.isEmpty ? [:] : try client.parsed(result)
+    var lines = ["Deleted token \(name)"]
+    for (member, verb) in [("paused", "Paused"), ("handed_over", "Handed over")] {
+      lines += (affected[member]?.asArray ?? []).map {
+        "\(verb) \($0["type"]?.displayText ?? "") \($0["name"]?.displayText ?? "")"
+      }
+    }
+    for line in lines { Terminal.output.write(Terminal.output.escaped(line) + "\n") }
+  }
+}
+
 enum TokenExpiry {
   static func json(after text: String) throws(CommandError) -> JSONValue {
     guard let duration = DurationArgument.parse(text), duration > .zero else {

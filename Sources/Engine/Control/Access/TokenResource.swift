@@ -65,7 +65,7 @@ extension Engine {
     }
   }
 
-  /// - Parameter force: Whether to delete the last admin token. Deleting all tokens disables authentication.
+  /// - Parameter force: Whether to delete the last admin token.
   package func deleteToken(
     _ name: String, ifRevision: Revision?, force: Bool, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void

@@ -148,6 +148,16 @@ extension Engine {
     erasureList.record(erasure, on: executor, reply: reply)
   }
 
+  /// Lists the deletion of a token, and starts its upload. Replies on any thread.
+  package func list(
+    _ revocation: Revocation, of token: Token, on executor: any Executor,
+    reply: @escaping CatalogReply<Void>
+  ) {
+    // The previous release would take the entry for a corrupt one.
+    guard upgrade?.allowsRollback != true else { return reply(.success(())) }
+    erasureList.record(ListedErasure(revocation, of: token), on: executor, reply: reply)
+  }
+
   /// Like `ErasureList.secure`, for the erasures up to `id` in the state of `query`.
   package func secureErasures(
     in query: ContinuousQuery, through id: UInt64, on executor: any Executor,

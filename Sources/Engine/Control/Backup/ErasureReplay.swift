@@ -19,6 +19,7 @@ protocol ErasureTarget {
   /// Adds a `JournalCleanup` to the subscriptions and connectors of the streams.
   func cleanJournals(of streams: [StoredStream], origin: ErasureOrigin, requestedAt: Timestamp)
     async throws
+  func revoke(_ revocation: Revocation) async throws
   func list(_ erasures: [ListedErasure]) async throws
 }
 
@@ -48,7 +49,7 @@ package struct ErasureReplay: Sendable {
   /// The prefix of the streams that a restore from the bucket creates for single shards of deleted streams.
   package static let recoveredPrefix = "recovered-"
 
-  /// The number of erasures that became pending.
+  /// The number of erasures that became pending, and of repeated revocations.
   package private(set) var applied = 0
   /// The number of erasures that exceed the limit of their resource, and were not applied.
   package private(set) var excess = 0
@@ -75,11 +76,17 @@ package struct ErasureReplay: Sendable {
     let all = (archived + (exported?.erasures ?? [])).sorted { $0.id < $1.id }
     let missing = all.filter { known.insert($0.key).inserted }
     guard !missing.isEmpty else { return }
+    for revocation in missing.compactMap(\.revocation) {
+      try await target.revoke(revocation)
+      applied += 1
+    }
     let streams = try Self.streams(for: missing.filter { $0.kind == .stream }, in: target)
     unreached = try await UnreachedCopies(of: streams, listed: missing, in: target)
     for (stream, erasures) in streams { try await apply(erasures, to: stream, target) }
     let inStates = Dictionary(grouping: missing.filter { $0.kind != .stream }, by: \.resource)
-    for reader in try target.readers() {
+    // A view waits for the erasures of the views that it reads, so those come first.
+    for reader in try target.readers().sorted(by: { $0.document.createdAt < $1.document.createdAt })
+    {
       try await apply(
         inStates[ListedErasure.Identity(of: reader.document)] ?? [], to: reader, target)
     }

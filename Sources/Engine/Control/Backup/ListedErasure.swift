@@ -3,8 +3,9 @@ import NIOCore
 import Wire
 
 /// An erasure with everything that is needed to repeat it in a restored store. It has hashes in place of the keys.
+/// The revocation of a token is listed in the same way, with its name as the only key.
 package struct ListedErasure: Sendable {
-  enum Kind: String, Sendable { case stream, table, view, query }
+  enum Kind: String, Sendable { case stream, table, view, query, token }
 
   /// Tells a resource from all others with its name, even those of other stores.
   struct Identity: Hashable, Sendable {
@@ -49,9 +50,23 @@ package struct ListedErasure: Sendable {
     )
   }
 
+  init(_ revocation: Revocation, of token: Token) {
+    let id = UInt64(clamping: revocation.time.milliseconds)
+    self.init(
+      .token, Identity(name: token.name, incarnation: 0, createdAt: token.createdAt),
+      ErasureSummary(id, keyCount: 1, requestedAt: revocation.time, completedAt: nil, missedBy: []),
+      keys: [ErasedKey(Array(token.name.utf8), salt: StreamErasures.salt(of: id))], ends: [],
+      in: nil, successor: revocation.successor)
+  }
+
+  var revocation: Revocation? {
+    kind == .token
+      ? Revocation(of: name, successor: value["successor"]?.asString, at: requestedAt) : nil
+  }
+
   init(
     _ kind: Kind, _ resource: Identity, _ summary: ErasureSummary, keys: [ErasedKey],
-    ends: [Offset], in stream: Stream?
+    ends: [Offset], in stream: Stream?, successor: String? = nil
   ) {
     (self.kind, self.resource) = (kind, resource)
     (self.stream, restoreID) = (stream.map { Identity($0) }, stream?.restores.latestID)
@@ -70,6 +85,7 @@ package struct ListedErasure: Sendable {
     ]
     resource.store(in: &members, prefix: "")
     if kind != .stream, let stream { Identity(stream).store(in: &members, prefix: "input_") }
+    if let successor { members["successor"] = .string(successor) }
     let checksum = Self.checksum(of: members)
     members["checksum"] = .string(checksum)
     value = .object(members)

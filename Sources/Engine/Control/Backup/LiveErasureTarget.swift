@@ -140,6 +140,10 @@ private struct LiveErasureTarget: ErasureTarget {
     }
   }
 
+  func revoke(_ revocation: Revocation) async throws {
+    try await engine.replay(revocation, on: executor)
+  }
+
   func list(_ erasures: [ListedErasure]) async throws {
     for start in stride(from: 0, to: erasures.count, by: Self.writesAtOnce) {
       let batch = erasures[start...].prefix(Self.writesAtOnce)

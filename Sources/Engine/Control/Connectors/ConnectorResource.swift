@@ -6,7 +6,7 @@ package struct ConnectorDraft: Sendable {
   /// Each stream's name, with the request field to report in errors, such as `streams.0.stream`.
   package var streams: [(field: String, name: String)]
   package var settings: JSONValue
-  /// Applies only to a new connector.
+  /// The client that creates or resumes the connector, or changes its configuration.
   package var createdBy: String?
   package init(streams: [(field: String, name: String)], settings: JSONValue) {
     self.streams = streams
@@ -66,6 +66,11 @@ extension Engine {
           bound.map { spec in
             var document = connector.document
             (document.spec.streams, document.spec.settings) = (spec.streams, spec.settings)
+            if connector.spec.isPaused, !spec.isPaused {
+              document.spec.noteResumed(by: spec.createdBy)
+            } else {
+              document.spec.addConfigurer(spec.createdBy)
+            }
             return document
           })
       }

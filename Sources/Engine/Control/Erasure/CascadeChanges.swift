@@ -10,6 +10,14 @@ extension Engine {
     changeErasures(of: stream, on: executor, reply: reply) { $0.openCascades.close(id) }
   }
 
+  /// Replies on any thread.
+  package func changeCopies(
+    of stream: Stream, on executor: any Executor, reply: @escaping CatalogReply<Stream>,
+    by change: @escaping @Sendable (inout RemainingCopies) -> Void
+  ) {
+    changeErasures(of: stream, on: executor, reply: reply) { change(&$0.copies) }
+  }
+
   /// Replies on any thread. The other nodes learn of the change from their watches.
   package func changeCleanup(
     of owner: any CleanedJournalOwner, on executor: any Executor,

@@ -70,7 +70,7 @@ package final class RestoredCatalog {
     var failure: MetaError?
     for bucket in [
       StoredStream.bucket, StoredQuery.bucket, StoredSubscription.bucket,
-      StoredConnector.bucket, ErasureList.bucket,
+      StoredConnector.bucket, StoredToken.bucket, ErasureList.bucket,
     ] {
       guard failure == nil, let values = changes[bucket], !values.isEmpty else { continue }
       let errors: [MetaError?] = await withCheckedContinuation { continuation in
@@ -94,7 +94,11 @@ package final class RestoredCatalog {
 }
 
 extension RestoredCatalog: ErasureTarget {
-  func records(in bucket: String) -> [MetaRecord] { entries[bucket] ?? [] }
+  func records(in bucket: String) -> [MetaRecord] {
+    (entries[bucket] ?? []).map {
+      MetaRecord(key: $0.key, value: changes[bucket]?[$0.key] ?? $0.value, revision: $0.revision)
+    }
+  }
 
   func stream(named name: String) throws -> StoredStream? {
     guard let value = streamValues[name] else { return nil }
@@ -166,6 +170,27 @@ extension RestoredCatalog: ErasureTarget {
       if incarnations.isDisjoint(with: connector.spec.streams.map(\.incarnation)) { continue }
       try connector.spec.cleanup.add(origin, now: requestedAt)
       store(connector)
+    }
+  }
+
+  func revoke(_ revocation: Revocation) throws {
+    let (name, successor) = (revocation.token, revocation.successor)
+    if let record = records(in: StoredToken.bucket).first(where: { $0.key == name }) {
+      var token = try StoredToken(name: name, decoding: record.value)
+      guard revocation.apply(to: &token) else { return }
+      store(token)
+    }
+    for record in records(in: StoredSubscription.bucket) {
+      var webhook = try StoredSubscription(name: record.key, decoding: record.value)
+      guard webhook.spec.sendsRecords(for: name) else { continue }
+      webhook.spec.revoke(name, successor: successor)
+      store(webhook)
+    }
+    for record in records(in: StoredConnector.bucket) {
+      var destination = try StoredConnector(name: record.key, decoding: record.value)
+      guard destination.spec.sendsRecords(for: name) else { continue }
+      destination.spec.revoke(name, successor: successor)
+      store(destination)
     }
   }
 

@@ -16,7 +16,7 @@ package struct SubscriptionFields: Sendable, Equatable {
   package var isDeletedWithStream: Field<Bool> = .absent
   /// Whether `start` is `rows`. A new subscription then reads the view `ResourceName.rowsView`, which must exist.
   package var startsWithRows = false
-  /// Applies only to a new subscription.
+  /// The client that sends the request.
   package var createdBy: String?
   /// Applies only to a new webhook.
   package var hasTimeInIDs = false
@@ -82,7 +82,9 @@ extension SubscriptionFields {
       spec.deadLetter = wanted
     }
     if case .set(let wanted) = delivery {
+      let url = spec.webhook?.url
       try wanted.patch(&spec.delivery, freshSecret: freshSecret, now: now)
+      if spec.webhook?.url != url { spec.addConfigurer(createdBy) }
     }
     try patchRedelivery(&spec)
   }
@@ -223,9 +225,22 @@ extension WebhookFields {
           reason: "a webhook can have at most \(SubscriptionLimits.headersMax) custom headers.")
       }
     }
+    try checkKeptHeaders(spec, previous: previous)
     try credentials.patch(&spec, previous: previous)
     isPublicOnly.patch(&spec.isPublicOnly)
     try patchForwardedHeaders(&spec)
+  }
+
+  /// A client that can change a webhook but cannot read a header must not be able to redirect it.
+  private func checkKeptHeaders(_ spec: WebhookSpec, previous: WebhookSpec) throws(CatalogError) {
+    guard WebhookSpec.origin(of: spec.url) != WebhookSpec.origin(of: previous.url) else { return }
+    for name in spec.headers.keys.sorted() where WebhookSpec.isSecret(header: name) {
+      if case .set(let changes) = headers, case .value = changes[name] { continue }
+      throw .invalid(
+        field: "delivery.headers",
+        reason: "the stored value of \(name) cannot be kept when the scheme, host or port of "
+          + "delivery.url changes. Provide it again in the same request, or set it to null.")
+    }
   }
 
   private func patchForwardedHeaders(_ spec: inout WebhookSpec) throws(CatalogError) {

@@ -53,10 +53,16 @@ extension Engine {
   /// Pauses, resumes or disables the subscription. Fails with `.notFound` if another subscription has replaced it.
   /// Setting the current state again has no effect.
   package func setState(
-    of subscription: Subscription, to state: SubscriptionSpec.State, on executor: any Executor,
+    of subscription: Subscription, to state: SubscriptionSpec.State, by client: String? = nil,
+    on executor: any Executor,
     reply: @escaping @Sendable (Result<Subscription, CatalogError>) -> Void
   ) {
-    edit(subscription, ifRevision: nil, on: executor, reply: reply) { $0.state = state }
+    edit(subscription, ifRevision: nil, on: executor, reply: reply) { spec in
+      // A delivery that was in flight must not turn the pause into a state that the receiver can end.
+      guard state == .active || spec.configurers.revoked == nil else { return }
+      spec.state = state
+      if state == .active { spec.noteResumed(by: client) }
+    }
   }
 
   /// Makes `key` the newest signing key. The previous key also stays in use until the next rotation or until

@@ -141,7 +141,7 @@ package struct StoredToken: DirectoryDocument {
   /// A random number, so that a recreated token is not mistaken for an earlier one with the same name.
   package var incarnation: UInt64
   package var spec: TokenSpec
-  var createdAt: Timestamp
+  package var createdAt: Timestamp
 
   package var encoded: [UInt8] {
     func time(_ time: Timestamp?) -> JSONValue { time.map { .integer($0.milliseconds) } ?? .null }
@@ -220,6 +220,7 @@ package final class TokenIndex: Sendable {
   let storageLimited = StorageLimitedTokens()
 
   package var isEmpty: Bool { count.load(ordering: .acquiring) == 0 }
+  package var hasSeveral: Bool { count.load(ordering: .acquiring) > 1 }
 
   func replace(_ before: Token?, with now: Token?) {
     tokens.withLock { tokens in
@@ -266,6 +267,9 @@ extension StoredToken {
 extension Engine {
   /// Whether any token exists, including the operator's.
   package var hasTokens: Bool { !catalog.tokenIndex.isEmpty }
+
+  /// Whether the store has a token, or has required authentication since that was last turned off.
+  package var requiresAuthentication: Bool { hasTokens || catalog.layout.requiresAuthentication }
 
   package func token(named name: String) -> Token? { catalog.tokens.entry(named: name) }
 

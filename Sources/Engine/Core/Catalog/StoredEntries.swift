@@ -223,6 +223,7 @@ package struct StoredSubscription: DirectoryDocument {
     ]
     spec.filter?.write(into: &document)
     spec.cleanup.write(into: &document)
+    spec.configurers.write(into: &document)
     document.storeCreator(spec.createdBy)
     if spec.isDeletedWithStream { document["delete_with_stream"] = true }
     if spec.hasTimeInIDs { document["time_in_ids"] = true }
@@ -302,6 +303,7 @@ extension StoredSubscription {
     spec.deadLetter = try reader.optional("dead_letter", \.asString)
     spec.createdBy = try reader.creator()
     spec.cleanup = try JournalCleanup(in: reader)
+    spec.configurers = try Configurers(in: reader)
     spec.isDeletedWithStream = reader["delete_with_stream"] == true
     spec.hasTimeInIDs = reader["time_in_ids"] == true
     spec.rowsOf = try reader.optional("rows_of", \.asString)
@@ -414,6 +416,7 @@ package struct StoredConnector: DirectoryDocument {
     ]
     document.storeCreator(spec.createdBy)
     spec.cleanup.write(into: &document)
+    spec.configurers.write(into: &document)
     return Array(JSONValue.object(document).text().utf8)
   }
 
@@ -442,6 +445,7 @@ package struct StoredConnector: DirectoryDocument {
     guard let settings = reader["settings"] else { throw reader.damage("settings") }
     spec = ConnectorSpec(streams: streams, settings: settings)
     spec.cleanup = try JournalCleanup(in: reader)
+    spec.configurers = try Configurers(in: reader)
     spec.createdBy = try reader.creator()
   }
 }

@@ -18,6 +18,7 @@ package struct ConnectorSpec: Sendable, Equatable {
   package var settings: JSONValue
   /// The name of the token that created the connector. Nil if that is unknown.
   package var createdBy: String?
+  package var configurers = Configurers()
   package var cleanup = JournalCleanup()
   package init(streams: [Use], settings: JSONValue) {
     self.streams = streams

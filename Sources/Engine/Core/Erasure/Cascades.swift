@@ -38,13 +38,13 @@ package struct OpenCascades: Sendable, Equatable {
 
   package mutating func close(_ id: UInt64) { digests[id] = nil }
 
-  private static func digest(of keys: [[UInt8]]) -> [UInt8] {
+  static func digest(of keys: [[UInt8]]) -> [UInt8] {
     let digests = Set(keys).map { $0.withUnsafeBytes { Digest.sha256($0) } }
     return digests.ordered { $0.lexicographicallyPrecedes($1) }.flatMap { $0 }
       .withUnsafeBytes { Digest.sha256($0) }
   }
 
-  private static func salted(_ digest: [UInt8], for id: UInt64) -> String {
+  static func salted(_ digest: [UInt8], for id: UInt64) -> String {
     ErasedKey(digest, salt: Array(String(id).utf8)).digest.withUnsafeBytes { Base64.encode($0) }
   }
 

@@ -56,6 +56,7 @@ extension Shard {
 package final class ErasureIndex: Sendable {
   private let streams = Mutex<[String: Stream]>([:])
   private let cascading = Mutex<[String: Stream]>([:])
+  private let incomplete = Mutex<[String: Stream]>([:])
   /// Called on any thread after a stream has gained an erasure.
   package let added = WatcherBox<@Sendable (Stream) -> Void>()
   /// The number of keys that clients have erased through this node.
@@ -67,6 +68,7 @@ package final class ErasureIndex: Sendable {
   }
 
   package var withOpenCascades: [Stream] { cascading.withLock { Array($0.values) } }
+  package var withCopies: [Stream] { incomplete.withLock { Array($0.values) } }
 
   func replace(_ before: Stream?, with now: Stream?) {
     guard let stream = now ?? before, stream.erasures != nil else { return }
@@ -74,6 +76,7 @@ package final class ErasureIndex: Sendable {
     streams.withLock { $0[stream.name] = unfinished }
     let isCascading = now?.erasures?.openCascades.ids.isEmpty == false
     cascading.withLock { $0[stream.name] = isCascading ? now : nil }
+    incomplete.withLock { $0[stream.name] = now?.erasures?.copies.isEmpty == false ? now : nil }
     if let unfinished, unfinished.erasures?.generation != before?.erasures?.generation {
       added.watcher?(unfinished)
     }

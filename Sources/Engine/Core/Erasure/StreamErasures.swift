@@ -91,6 +91,7 @@ package struct StreamErasures: Sendable, Equatable {
   /// For each shard, the greatest end of any erasure. It can be empty.
   package private(set) var erasedBelow: [Offset] = []
   package var openCascades = OpenCascades()
+  package var copies = RemainingCopies()
 
   package init() {}
 
@@ -229,7 +230,7 @@ package struct StreamErasures: Sendable, Equatable {
     for number in pending.indices { result.pending[number].ends = [pending[number].ends[index]] }
     result.erasedBelow = Array(erasedBelow.dropFirst(index).prefix(1))
     (result.scrubbed, result.obstacle) = (isFinished ? [] : [0], nil)
-    result.openCascades = OpenCascades()
+    (result.openCascades, result.copies) = (OpenCascades(), RemainingCopies())
     return result
   }
 
@@ -280,6 +281,9 @@ extension StreamErasures {
       else { return index }
       if pending.isEmpty { scrubbed = added.ends.map { _ in 0 } }
       pending.append(added)
+      if added.summary.leavesCopies {
+        copies.set([RemainingCopies.other], of: added.summary.id, keys: nil)
+      }
     }
     return erasures.count
   }
@@ -330,6 +334,7 @@ extension StreamErasures {
       members["erased_below"] = .array(erasedBelow.map { .integer(Int64($0.rawValue)) })
     }
     openCascades.write(into: &members)
+    copies.write(into: &members)
     var details = JSONObject()
     for erasure in recent.map({ Pending(summary: $0, keys: [], ends: []) }) + pending {
       details[String(erasure.summary.id)] = erasure.details
@@ -368,6 +373,7 @@ extension StreamErasures {
       erasedBelow = ends.map { Offset($0) }
     }
     openCascades = try OpenCascades(in: reader)
+    copies = try RemainingCopies(in: reader)
     guard let details = try reader.optional("details", { $0.asObject }) else { return }
     func addDetails(to summary: inout ErasureSummary) {
       let stored = details[String(summary.id)]

@@ -28,6 +28,8 @@ package struct StateErasures: Sendable, Equatable {
     /// For each shard of the input, the offset from which records of the keys are kept.
     package var ends: [Offset] = []
     package var origins: [ErasureOrigin] = []
+    /// Set until the view that is the input has applied its own erasures. `ends` is then its tail.
+    package var awaitsInput = false
     package var retraction: Retraction?
     /// Set once no read returns the data: the latest erasure of a view's own stream at that time, or 0.
     package var streamErasure: UInt64?
@@ -36,6 +38,8 @@ package struct StateErasures: Sendable, Equatable {
     package var listedID: UInt64?
 
     package var id: UInt64 { summary.id }
+    /// Whether the input is a view whose rows have other keys. Its changes up to `ends` then correct the state.
+    package var isCorrection: Bool { keys.first?.isEveryKey == true }
     package var isApplied: Bool { streamErasure != nil }
   }
 
@@ -54,8 +58,15 @@ package struct StateErasures: Sendable, Equatable {
   package var obstacle: String?
   /// The time of the last lossy retraction, until an operator accepts the loss.
   package var lostRecordsAt: Timestamp?
+  /// The number of the statement whose changes make up a view's stream. Nil if they were hidden and must be replaced.
+  package var historyStatement: Int64? = 0
 
   package init() {}
+
+  /// Whether the next erasure waits for a view that cannot apply its own.
+  package var isInputStuck: Bool {
+    historyStatement == nil && pending.contains(where: \.awaitsInput)
+  }
 
   /// Whether the erasure is complete, and too old for `recent`.
   package func hasForgotten(_ id: UInt64) -> Bool {
@@ -88,7 +99,8 @@ package struct StateErasures: Sendable, Equatable {
       pending.append(
         Entry(
           summary: ErasureSummary(id: id, requestedAt: now, keyCount: keys.count),
-          keys: Self.hashed(keys, for: id), input: input, ends: ends))
+          keys: Self.hashed(keys, for: id), input: input, ends: ends,
+          awaitsInput: keys == [ErasedKey.everyKey]))
     }
     update(id) { if let origin, !$0.origins.contains(origin) { $0.origins.append(origin) } }
     // The progress that is stored later needs up to 100 bytes for each erasure.
@@ -113,6 +125,7 @@ package struct StateErasures: Sendable, Equatable {
       }
       if isPending == true { continue }
       var added = erasure
+      added.awaitsInput = added.isCorrection
       added.summary.id = max(erasure.id, ((pending.last ?? recent.last)?.id ?? 0) + 1)
       bytes += Self.encode(added).text().utf8.count + 100
       guard bytes <= Self.storedBytesMax * (isCluster ? 1 : 32) else { return index }
@@ -188,6 +201,7 @@ extension StateErasures {
       "pending": .array(pending.map(Self.encode)), "recent": .array(recent.map(Self.encode)),
       "swept": JSONValue(unsigned: sweptThrough),
     ]
+    if historyStatement != 0 { members["history"] = .integer(historyStatement ?? -1) }
     if let obstacle { members["obstacle"] = .string(obstacle) }
     if let lostRecordsAt { members["lost_at"] = .integer(lostRecordsAt.milliseconds) }
     return .object(members)
@@ -200,6 +214,7 @@ extension StateErasures {
     self.pending = pending.compactMap(Self.decode)
     self.recent = recent.compactMap(Self.decode)
     (sweptThrough, obstacle) = (swept, value["obstacle"]?.asString)
+    if let number = value["history"]?.asInteger { historyStatement = number < 0 ? nil : number }
     lostRecordsAt = value["lost_at"]?.asInteger.map { Timestamp(milliseconds: $0) }
     guard self.pending.count == pending.count, self.recent.count == recent.count else { return nil }
   }
@@ -218,6 +233,7 @@ extension StateErasures {
       "origins": .array(entry.origins.map(\.value)),
     ]
     if let id = entry.listedID { members["listed_id"] = JSONValue(unsigned: id) }
+    if entry.awaitsInput { members["awaits_input"] = true }
     if let input = entry.input { members["input"] = JSONValue(unsigned: input) }
     if let retraction = entry.retraction { members["retraction"] = retraction.value }
     if let id = entry.streamErasure { members["stream_erasure"] = JSONValue(unsigned: id) }
@@ -247,6 +263,7 @@ extension StateErasures {
     }
     (entry.input, entry.ends) = (value["input"]?.unsigned, ends)
     entry.origins = value["origins"]?.asArray?.compactMap { ErasureOrigin($0) } ?? []
+    entry.awaitsInput = value["awaits_input"] == true
     entry.retraction = value["retraction"].flatMap { Retraction($0) }
     entry.streamErasure = value["stream_erasure"]?.unsigned
     return entry

@@ -95,6 +95,7 @@ package struct SubscriptionSpec: Sendable, Equatable {
   package var cleanup = JournalCleanup()
   /// The name of the token that created the subscription. Nil if that is unknown.
   package var createdBy: String?
+  package var configurers = Configurers()
 
   package init(
     stream: String, streamIncarnation: UInt64, start: SubscriptionStart, startPlaces: [Offset]

@@ -115,10 +115,20 @@ extension WebhookSpec {
   /// The URL as responses show it.
   package var shownURL: String { credentials.isURLSecret ? Self.redacted(url: url) : url }
 
+  /// Substrings of header names that suggest a credential.
+  private static let secretWords = [
+    "auth", "cookie", "credential", "key", "pass", "secret", "session", "signature", "token",
+  ]
+
+  /// Whether the value of the header is never shown.
+  package static func isSecret(header name: String) -> Bool {
+    secretWords.contains { name.firstRange(of: $0) != nil }
+  }
+
   package static func redacted(url: String) -> String { origin(of: url) + "/****" }
 
   /// The scheme and authority as written. Two spellings of one origin count as different, which is the safe error.
-  fileprivate static func origin(of url: String) -> String {
+  package static func origin(of url: String) -> String {
     let scheme = url.prefix { $0 != "/" }
     let authority = url.dropFirst(scheme.count + 2).prefix { !"/?#".contains($0) }
     return "\(scheme)//\(authority)".lowercased()

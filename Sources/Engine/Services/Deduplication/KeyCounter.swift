@@ -35,6 +35,7 @@ private final class KeyCounter {
   private let keysByHash: [UInt64: [[UInt8]]]
   /// Set if there is only one key, because key filters are searched for one key at a time.
   private let onlyKey: KeyDigest?
+  private let countsEveryKey: Bool
   private let engine: Engine
   private let executor: any Executor
   private let deadline: Duration
@@ -51,7 +52,8 @@ private final class KeyCounter {
     on executor: any Executor, reply: @escaping Catalog.Reply<KeyCount>
   ) {
     keysByHash = Dictionary(grouping: keys) { KeyDigest($0).hash }
-    onlyKey = keys.count == 1 ? KeyDigest(keys[0]) : nil
+    countsEveryKey = keys == [ErasedKey.everyKey]
+    onlyKey = keys.count == 1 && !countsEveryKey ? KeyDigest(keys[0]) : nil
     self.engine = engine
     self.executor = executor
     self.reply = reply
@@ -109,7 +111,7 @@ private final class KeyCounter {
   private func add(_ chunk: FrameChunk, before end: Offset) {
     chunk.forEachRecord(from: position) { record in
       if record.offset < end, let key = record.key,
-        keysByHash[KeyHash.xxh64(key)]?.contains(Array(key)) == true
+        countsEveryKey || keysByHash[KeyHash.xxh64(key)]?.contains(Array(key)) == true
       {
         count.records += 1
         if record.deletesKey, let shard = remaining.first?.shard {

@@ -1,4 +1,4 @@
-// The routes that create, list, show, update, rotate and revoke tokens.
+// The routes that create, list, show, update and rotate tokens.
 import NIOCore
 import Wire
 
@@ -76,15 +76,6 @@ enum TokenHandlers {
     show(rotated, secret: secret, request)
   }
 
-  nonisolated(nonsending) static func delete(_ request: Request) async throws(Problem) {
-    let force = try request.query(["force"]).flag("force") ?? false
-    let token = try request.token()
-    try await request.delete(.token, token.version) {
-      request.engine.deleteToken(
-        token.name, ifRevision: $0, force: force, on: request.executor, reply: $1)
-    }
-  }
-
   // MARK: Listing
 
   static func list(_ request: Request) throws(Problem) {
@@ -99,7 +90,7 @@ enum TokenHandlers {
 
 extension Request {
   /// The token that the first path parameter names.
-  fileprivate func token() throws(Problem) -> Token {
+  func token() throws(Problem) -> Token {
     let name = try name()
     guard let token = engine.token(named: name) else {
       throw Problem(missing: .token, name)

@@ -151,6 +151,7 @@ enum ConnectorDocument {
     document["node"] = .string(node)
     write(view, of: settings, now: now, into: &document)
     document.storeCreator(connector.spec.createdBy)
+    document["revoked_token"] = connector.spec.configurers.revoked.map(JSONValue.string)
     document["created_at"] = .time(connector.createdAt)
     return document
   }

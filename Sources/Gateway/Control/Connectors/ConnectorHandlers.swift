@@ -28,7 +28,8 @@ enum ConnectorHandlers {
   nonisolated(nonsending) static func change(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let connector = try request.connector()
-    let fields = try await request.document(types: Request.patchTypes, ConnectorParser.fields)
+    var fields = try await request.document(types: Request.patchTypes, ConnectorParser.fields)
+    fields.createdBy = request.access.holder
     try request.requireStreams(of: fields)
     let revision = try request.expectedRevision(of: connector.version, .connector)
     try await request.check(fields.filter)
@@ -85,7 +86,7 @@ enum ConnectorHandlers {
     let connector = try request.connector()
     try request.requireNoFields()
     try await respond(to: request) {
-      $0.command(command, connector, at: request.runLocation, reply: $1)
+      $0.command(command, connector, by: request.access.holder, at: request.runLocation, reply: $1)
     }
   }
 

@@ -69,10 +69,10 @@ struct CascadeGraph {
     return graph
   }
 
-  private static let tooLarge = Problem(
+  static let tooLarge = Problem(
     .forbidden,
     "The pipeline has more than \(resourcesMax) resources, which is the limit of a cascade. Erase "
-      + "the key without cascade, and then with cascade in each of the streams in copies.")
+      + "the key with \"cascade\":false, and then in each of the streams in copies.")
 
   /// Leaves out the shared streams, and then those that have become shared because one of their sources was left out.
   private mutating func order(from root: String, _ engine: Engine) {

@@ -16,6 +16,8 @@ struct CascadePlan {
     var journals: [any CleanedJournalOwner] = []
     /// Whether a resource of this or a later step writes to the stream.
     var isInCycle = false
+    /// Whether the stream belongs to a view whose rows have other keys. Its readers then only take in its changes.
+    var isCorrection = false
   }
 
   private struct Entry {
@@ -32,6 +34,8 @@ struct CascadePlan {
 
   private(set) var steps: [Step] = []
   private(set) var coverage = PossibleCopies.Coverage()
+  /// The views whose rows lose the keys' data, but whose readers cannot find that data by the keys.
+  private var corrected: [ContinuousQuery] = []
   private var entries: [Entry] = []
   private var needs: [Need] = []
   private let scopes: Scopes
@@ -72,8 +76,35 @@ struct CascadePlan {
       }
       plan.add(node, deletes, isInCycle: isInCycle, request.engine)
     }
+    try await plan.addCorrections(request)
     try plan.authorize()
     return plan
+  }
+
+  /// Follows the corrected views to all views downstream. Each step comes after those of the views that it reads.
+  private nonisolated(nonsending) mutating func addCorrections(_ request: Request)
+    async throws(Problem)
+  {
+    var visits = 0
+    while !corrected.isEmpty {
+      visits += 1
+      guard visits <= CascadeGraph.resourcesMax else { throw CascadeGraph.tooLarge }
+      guard let stream = request.engine.output(of: corrected.removeFirst()) else { continue }
+      var step = Step(stream: stream, isCorrection: true)
+      for reader in request.engine.users(that: .read, stream) {
+        if let subscription = reader as? Subscription { add(subscription, to: &step) }
+        guard let view = reader as? ContinuousQuery, view.kind == .view,
+          view.inputs(reading: stream.incarnation).allSatisfy({ view.spec.inputs[$0].isTable }),
+          try await StateErasureCalls.plan(in: view, of: stream, request).trace == .traced
+        else { continue }
+        step.states.append(view)
+        corrected.append(view)
+        coverage.readers.insert([stream.name, view.name])
+        add(view, as: .view, "Takes in the corrected rows, and replaces its earlier changes.")
+      }
+      steps.removeAll { $0.isCorrection && $0.stream.name == stream.name }
+      steps.append(step)
+    }
   }
 
   private init(scopes: Scopes) { self.scopes = scopes }
@@ -104,10 +135,15 @@ struct CascadePlan {
       } else if let query = reader as? ContinuousQuery, let state = node.states[query.incarnation] {
         step.states.append(query)
         add(query, state)
-        // The earlier versions of the view's changed rows are erased, whatever their keys are.
-        guard query.kind == .view, !coverage.streams.contains(query.name),
-          let output = engine.output(of: query)
+        guard query.kind == .view, let output = engine.output(of: query),
+          !coverage.streams.contains(query.name)
+            || query.spec.erasures.historyStatement != query.statementNumber
         else { continue }
+        guard state.trace != .traced else {
+          corrected.append(query)
+          continue
+        }
+        // The earlier versions of the view's changed rows are erased, whatever their keys are.
         for case let subscription as Subscription in engine.users(that: .read, output) {
           add(subscription, to: &step)
         }
@@ -169,12 +205,6 @@ struct CascadePlan {
   private mutating func add(_ query: ContinuousQuery, _ state: StateErasurePlan) {
     let kind: Kind = query.kind == .view ? .view : .query
     guard case .untraced(let reason) = state.trace else {
-      if kind == .view, query.statementNumber > 0 {
-        leave(
-          query, as: kind,
-          "The rows of its earlier statements can have had other keys. "
-            + Kind.trimStep(ofView: query.name))
-      }
       return add(
         query, as: kind,
         kind == .view
@@ -224,7 +254,9 @@ struct CascadePlan {
     let named = Set(
       missing.filter(\.isVisible).map { $0.right.words[0] + ($0.name.map { ":" + $0 } ?? "") }
     ).sorted()
-    var sentences = ["A cascade requires a scope for each of its resources, so nothing was erased."]
+    var sentences = [
+      "An erasure requires a scope for each resource that it cascades to, so nothing was erased."
+    ]
     if !named.isEmpty {
       let more = named.count > 10 ? ", and \(named.count - 10) more" : ""
       sentences.append("The token lacks \(named.prefix(10).joined(separator: ", "))\(more).")
@@ -234,6 +266,7 @@ struct CascadePlan {
         "The pipeline has resources that the token cannot see. A dry run with an admin token "
           + "lists them.")
     }
+    sentences.append("To erase the keys only in this stream, send \"cascade\":false.")
     throw Problem(.forbidden, sentences.joined(separator: " "), facts: [("scopes", .list(named))])
   }
 }

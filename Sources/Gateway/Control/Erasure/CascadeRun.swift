@@ -70,13 +70,13 @@ struct CascadeRun {
   {
     let stream = step.stream
     do throws(Problem) {
-      try await appendDeletes(step)
+      if !step.isCorrection { try await appendDeletes(step) }
     } catch {
       if origin == .first { throw error }
       failures.append("In stream \(stream.name): \(error.detail)")
     }
     guard let ends = try await erase(in: stream) else { return }
-    let (keys, origin, request) = (keys, origin, request)
+    let (keys, origin, request) = (step.isCorrection ? [ErasedKey.everyKey] : keys, origin, request)
     let states = await withState(among: step.states)
     await perform(
       states.map { query -> Part in

@@ -15,19 +15,24 @@ enum ErasureHandlers {
       throw Problem(
         .forbidden,
         "The stream \"\(stream.name)\" holds the changes of a view, whose state would keep the "
-          + "data. Erase the key in the view's inputs with cascade, or erase a row by its own key "
+          + "data. Erase the key in the view's inputs, or erase a row by its own key "
           + "with POST /v1/views/\(stream.name):erase.",
         facts: [("view", .text(stream.name))])
     }
     let (keys, cascades) = try await request.document { body throws(Problem) in
       let fields = try JSONFields(body ?? [:], known: keyFields + ["cascade"])
-      return (try Self.keys(in: fields), try fields.flag("cascade") ?? false)
+      return (try Self.keys(in: fields), try fields.flag("cascade") ?? true)
     }
     var plan: CascadePlan?
     if cascades {
       plan = try await CascadePlan.make(from: stream, request)
     } else {
       try await TableHandler.requireNoRows(withKeys: keys, in: stream, request)
+    }
+    let coverage = plan?.coverage
+    let (copies, known) = try await request.compute { () throws(Problem) in
+      let found = PossibleCopies(of: stream, after: coverage, visibleTo: scopes, engine)
+      return (found.documents, found.known)
     }
     var response: JSONObject = ["dry_run": .bool(isDryRun)]
     if isDryRun {
@@ -36,24 +41,21 @@ enum ErasureHandlers {
       }
       response["records"] = "\(count.records)"
       response["records_complete"] = .bool(count.isComplete)
-    } else if let plan {
-      let id = try await CascadeRun.erase(keys, by: plan, request)
-      let current = engine.catalog.stream(named: stream.name, incarnation: stream.incarnation)
-      response["erasure"] = .object(
-        try await ErasureReports.load(of: current ?? stream, isCascade: true, request).find(id))
     } else {
-      let receipt = try await request.change(.stream) {
-        engine.erase(keys: keys, in: stream, on: request.executor, reply: $0)
+      let id: UInt64
+      if let plan {
+        id = try await CascadeRun.erase(keys, by: plan, request)
+      } else {
+        id = try await request.change(.stream) {
+          engine.erase(keys: keys, in: stream, on: request.executor, reply: $0)
+        }.id
       }
+      let erased = try await IncompleteErasures.record(
+        known, of: id, keys: keys, in: stream, request)
       response["erasure"] = .object(
-        try await ErasureReports.load(of: receipt.stream, isCascade: false, request).find(
-          receipt.id))
+        try await ErasureReports.load(of: erased, isCascade: cascades, request).find(id))
     }
     if let plan { response["plan"] = .array(plan.documents) }
-    let coverage = plan?.coverage
-    let copies = try await request.compute { () throws(Problem) in
-      PossibleCopies(of: stream, after: coverage, visibleTo: scopes, engine).documents
-    }
     response["copies"] = .array(copies)
     request.respond(response)
   }
@@ -65,6 +67,12 @@ enum ErasureHandlers {
   }
 
   private static func keys(in fields: JSONFields) throws(Problem) -> [[UInt8]] {
+    let keys = try decodeKeys(in: fields)
+    guard keys.contains(ErasedKey.everyKey) else { return keys }
+    throw JSONFields.badValue("/key", "this key is reserved for the server.")
+  }
+
+  private static func decodeKeys(in fields: JSONFields) throws(Problem) -> [[UInt8]] {
     let given = keyFields.filter { fields[$0] != nil }
     guard given.count <= 1 else {
       throw JSONFields.badValue("/\(given[1])", "send only one of key, keys and key_base64.")

@@ -77,7 +77,9 @@ struct ErasureReports {
 
   /// The unfinished and the recent erasures.
   var ids: Set<UInt64> {
-    Set(incarnations.flatMap { $0.history.erasures.map(\.id) + $0.cascades.unfinishedIDs })
+    Set(
+      incarnations.flatMap { $0.history.erasures.map(\.id) + $0.cascades.unfinishedIDs }
+        + (incarnations[0].history.stream?.erasures?.copies.ids ?? []))
   }
 
   /// Like `document`, but with `readers_behind`.
@@ -107,6 +109,7 @@ struct ErasureReports {
   func document(_ id: UInt64) -> JSONObject? {
     let listed = incarnations.first { history, cascades in
       history.erasures.contains { $0.id == id } || cascades.unfinishedIDs.contains(id)
+        || history.stream?.erasures?.copies.ids.contains(id) == true
     }
     // A stream removes its records in order, so that is done for an erasure that has left the history.
     let later = incarnations.last { history, _ in
@@ -142,6 +145,7 @@ struct ErasureReports {
       result["state"] = history.openCascades.contains(id) ? "incomplete" : stateOfParts
     }
     if !deleted.isEmpty, result["state"] == "done" { result["state"] = "incomplete" }
+    IncompleteErasures.addCopies(of: id, in: history.stream, to: &result, request)
     return result
   }
 

@@ -20,6 +20,17 @@ struct PossibleCopies {
     case httpCaches = "http_caches"
     case backups
 
+    /// Nil where the server does not know whether a copy exists.
+    fileprivate var resource: ResourceKind? {
+      switch self {
+      case .forkSource, .fork, .queryOutput, .table, .deadLetters: .stream
+      case .query: .query
+      case .view: .view
+      case .connector: .connector
+      case .sourceConnector, .webhook, .consumer, .other, .httpCaches, .backups: nil
+      }
+    }
+
     static let missingRowStep =
       "Erase the row even if it has disappeared, because that still rewrites the view's state file "
       + "and journal."
@@ -79,7 +90,7 @@ struct PossibleCopies {
         "Delete the data that its consumers have stored. Failure reasons can quote it too. "
           + (afterCascade ? untraced : cascade) + " to remove those."
       case .other: "Your token cannot see some resources. Repeat the dry run with an admin token."
-      case .httpCaches: "Purge proxies and CDNs, which can keep pages of records for a year."
+      case .httpCaches: "Purge proxies and CDNs, which can keep pages of records for an hour."
       case .backups:
         "Delete earlier backups and exports. A restore can repeat the erasure from the bucket, or "
           + "from the list that millrace erasures export saves. The bucket keeps the objects of "
@@ -106,6 +117,8 @@ struct PossibleCopies {
 
     /// The streams from which the keys are erased. Their readers are listed only if they are in `remaining`.
     var streams: Set<String> = []
+    /// The name of a view, and that of another view which takes in its corrected rows.
+    var readers: Set<[String]> = []
     var remaining: [Copy] = []
   }
 
@@ -117,6 +130,8 @@ struct PossibleCopies {
   /// The next step for each name.
   private var steps: [Kind: [String: String]] = [:]
   private var hasHidden = false
+  /// The resources that are known to keep data, whether or not the client may see them. For example `view totals`.
+  private(set) var known: Set<String> = []
   private var reached: Set<String>
   private var unvisited: [Stream]
   private var families = ForkFamilies()
@@ -169,6 +184,7 @@ struct PossibleCopies {
 
   private mutating func add(_ kind: Kind, _ name: String, isVisible: Bool, nextStep: String? = nil)
   {
+    if let resource = kind.resource { known.insert("\(resource.rawValue) \(name)") }
     guard isVisible else { return hasHidden = true }
     let step =
       nextStep ?? kind.nextStep(for: name, afterCascade: coverage != nil, erasedView: erasedView)
@@ -226,7 +242,9 @@ struct PossibleCopies {
     for kind in ResourceKind.protectingStreams {
       for user in users(kind, that: .read, stream) {
         // A cascade does not reach the readers of an earlier stream with this name.
-        if !isCovered(stream.name)
+        let isCorrected =
+          kind == .view && coverage?.readers.contains([stream.name, user.name]) == true
+        if !isCovered(stream.name) && !isCorrected
           || !user.streamReferences.contains(where: { $0.refers(to: stream) })
         {
           add(Self.kind(of: user), user.name, isVisible: user.isVisible(to: scopes))

@@ -22,19 +22,7 @@ enum StateWarnings {
     {
       sentences.append(nodes)
     }
-    // The erasure of a row is the step that `copies` gives for such a view.
-    let views = queries.filter { view in
-      view.spec.formerInputs[stream.name].map { $0 <= erasure.requestedAt } == true
-        && !view.spec.erasures.recent.contains {
-          $0.input == nil && $0.summary.requestedAt >= erasure.requestedAt
-        }
-    }
-    guard !views.isEmpty else { return sentences }
-    let names = views.map(\.name).filter { request.access.scopes.maySee(stream: $0) }
-    return sentences + [
-      "Views that read this stream before they were rebuilt\(list(names)) can keep the data in "
-        + "their earlier rows. A dry run lists the next steps in copies."
-    ]
+    return sentences
   }
 
   /// Any node can have been an owner or have preloaded a state. Waiting for it would not end if it never returns.

@@ -67,6 +67,7 @@ extension HealthProblem {
     return [
       HealthProblem(view, repair, now: now), differs, missed, dropped, unmatched,
       view.isStalled ? lagging : nil,
+      revocation(of: connector.spec.configurers, resource, .connector, now: now),
     ].compactMap { $0 }
   }
 

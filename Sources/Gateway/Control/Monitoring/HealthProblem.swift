@@ -55,7 +55,9 @@ struct HealthProblem: Sendable {
     case streamFull = "stream_full"
     case streamRejecting = "stream_rejecting"
     case tokenAtQuota = "token_at_quota"
+    case tokenRevoked = "token_revoked"
     case erasureStuck = "erasure_stuck"
+    case erasureIncomplete = "erasure_incomplete"
   }
 
   enum Severity: String, Sendable { case critical, warning }

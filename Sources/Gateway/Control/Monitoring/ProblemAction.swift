@@ -100,6 +100,11 @@ struct ProblemAction: Sendable {
     Self(name: .dismiss, requests: [.post(ResourceKind.connector.path(name) + ":dismiss")])
   }
 
+  static func dismissCopies(of erasure: UInt64, in stream: String) -> Self {
+    let path = ResourceKind.stream.path(stream) + "/erasures:dismiss?erasure=\(erasure)"
+    return Self(name: .dismiss, requests: [.post(path)])
+  }
+
   /// - Parameter total: The parameter and the total of a resource's loss, or nil for a loss by expiry.
   static func dismissLoss(of resource: HealthProblem.Resource, total: (String, Int)? = nil) -> Self
   {

@@ -104,7 +104,8 @@ enum StatsHandlers {
       page, subscriptions, next: next, members: ["missing_nodes": request.missingNodes(missing)]
     ) { subscription in
       var document = SubscriptionDocument.value(
-        subscription, isReplaced: engine.source(of: subscription) == nil)
+        subscription, isReplaced: engine.source(of: subscription) == nil, for: request.access.scopes
+      )
       document["stats"] = .some(stats[subscription.name] ?? .null)
       return document
     }

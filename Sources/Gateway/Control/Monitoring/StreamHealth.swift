@@ -14,6 +14,7 @@ enum StreamHealth {
     }
     return tierFailures(in: engine) + erasing.compactMap { stuckErasure(of: $0, engine, now: now) }
       + CascadeStatus.problems(in: engine, removalTimeMax: removalTimeMax, now: now)
+      + IncompleteErasures.problems(in: engine)
       + CascadeStatus.overdueSweeps(on: node, engine, removalTimeMax: removalTimeMax, now: now)
   }
 

@@ -94,6 +94,10 @@ struct SubscriptionHealth: Sendable {
         next: "Delete the subscription with \(command("delete")).",
         action: .delete(.subscription, subscription.name))
     }
+    let configurers = subscription.spec.configurers
+    if let paused = HealthProblem.revocation(of: configurers, resource, .subscription, now: now) {
+      return paused
+    }
     if case .disabled(let reason, let at) = subscription.spec.state {
       return problem(
         .subscriptionDisabled, .critical, since: at,

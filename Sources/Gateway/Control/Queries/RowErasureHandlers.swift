@@ -19,15 +19,17 @@ enum RowErasureHandlers {
     let (keys, rows) = try await resolve(sent, with: reader, request)
     if rows > 0 { try await requireIndependentRows(in: view, request) }
     var response: JSONObject = ["dry_run": .bool(isDryRun), "rows": "\(rows)"]
+    let scopes = request.access.scopes
+    let (copies, known) = try await request.compute { () throws(Problem) in
+      let found = PossibleCopies(of: stream, visibleTo: scopes, engine)
+      return (found.documents, found.known)
+    }
     if !isDryRun {
       let id = try await request.change(.view) {
         queries.eraseRows(of: view, keys: keys, on: request.executor, reply: $0)
       }
+      _ = try await IncompleteErasures.record(known, of: id, keys: keys, in: stream, request)
       response["erasure"] = .object(try document(of: id, request))
-    }
-    let scopes = request.access.scopes
-    let copies = try await request.compute { () throws(Problem) in
-      PossibleCopies(of: stream, visibleTo: scopes, engine).documents
     }
     response["copies"] = .array(copies)
     request.respond(response)
@@ -117,6 +119,8 @@ enum RowErasureHandlers {
       var result = ErasureHandlers.document(
         entry.summary, waitingFor: queries.waitingFor(entry, in: view))
       result["warning"] = StateWarnings.absentNodes(request).map(JSONValue.string)
+      IncompleteErasures.addCopies(
+        of: entry.id, in: request.engine.stream(named: name), to: &result, request)
       return result
     }
     if let id, erasures.hasForgotten(id), let stream = request.engine.stream(named: name),

@@ -76,6 +76,7 @@ final class StatementExecution: SteppedProducer {
   func start(on runner: any StatementRunner) {
     let confined = Confined(self, to: request.executor)
     var statement = parsed.statement
+    statement.isTicket = request.access.isTicket
     // Only this format reports its columns before it reads records.
     if onCompiled != nil { statement.format = .object }
     statement.client = request.access.holder

@@ -111,15 +111,6 @@ enum WebhookHeaders {
   ]
   private static let reservedPrefixes = ["webhook-", "ce-", "millrace-", "record-header-", ":"]
 
-  /// Substrings of header names that suggest a credential. The values of such headers are never shown.
-  private static let credentialWords = [
-    "auth", "cookie", "credential", "key", "pass", "secret", "session", "signature", "token",
-  ]
-
-  static func isCredential(_ name: String) -> Bool {
-    credentialWords.contains { name.contains($0) }
-  }
-
   /// - Parameter allowsRemoval: Accepts null, which removes a header.
   static func read(
     _ object: JSONFields, allowsRemoval: Bool
@@ -133,7 +124,8 @@ enum WebhookHeaders {
           pointer, "the header appears twice. Header names are case-insensitive.")
       }
       switch value {
-      case .string(WebhookSpec.redacted) where isCredential(name): headers[name] = .kept
+      case .string(WebhookSpec.redacted) where WebhookSpec.isSecret(header: name):
+        headers[name] = .kept
       case .string(let text):
         try checkValue(text, pointer)
         headers[name] = .value(text)

@@ -10,7 +10,7 @@ enum SubscriptionDocument {
   ///   - isReplaced: Whether the subscription's stream was deleted.
   ///   - secret: A new webhook secret to reveal.
   static func value(
-    _ subscription: Subscription, isReplaced: Bool, secret: SigningSecret? = nil
+    _ subscription: Subscription, isReplaced: Bool, secret: SigningSecret? = nil, for scopes: Scopes
   ) -> JSONObject {
     let spec = subscription.spec
     var document: JSONObject = [
@@ -34,25 +34,32 @@ enum SubscriptionDocument {
     }
     document["max_in_flight"] = .int(spec.maxInFlight)
     document["dead_letter"] = spec.deadLetter.map { ["stream": .string($0)] } ?? JSONValue.null
-    document["delivery"] = delivery(spec.delivery, secret)
+    let mayConfigure = scopes.allow(.manageOrOperate, on: subscription.name)
+    document["delivery"] = delivery(spec.delivery, secret, mayConfigure: mayConfigure)
     document["state"] = isReplaced ? "stream_replaced" : "\(spec.state.name)"
     if !isReplaced, case .disabled(let reason, let at) = spec.state {
       document["disabled"] = ["reason": .string(reason), "at": .time(at)]
     }
     document.storeCreator(spec.createdBy)
+    document["revoked_token"] = spec.configurers.revoked.map(JSONValue.string)
     document["created_at"] = .time(subscription.createdAt)
     return document
   }
 
-  private static func delivery(_ delivery: SubscriptionSpec.Delivery, _ secret: SigningSecret?)
+  /// - Parameter mayConfigure: False hides the URL's path and all headers, because any of them can be a credential.
+  private static func delivery(
+    _ delivery: SubscriptionSpec.Delivery, _ secret: SigningSecret?, mayConfigure: Bool
+  )
     -> JSONValue
   {
     guard case .webhook(let webhook) = delivery else { return ["type": "pull"] }
-    let headers = webhook.headers.map {
-      (key: $0.key, value: WebhookHeaders.isCredential($0.key) ? WebhookSpec.redacted : $0.value)
+    let headers = webhook.headers.map { name, value in
+      let isShown = mayConfigure && !WebhookSpec.isSecret(header: name)
+      return (key: name, value: isShown ? value : WebhookSpec.redacted)
     }
+    let url = mayConfigure ? webhook.shownURL : WebhookSpec.redacted(url: webhook.url)
     var document: JSONObject = [
-      "type": "webhook", "url": .string(webhook.shownURL),
+      "type": "webhook", "url": .string(url),
       "format": .string(webhook.format.rawValue),
       "secret": .string(secret?.text ?? WebhookSpec.redacted),
       "timeout": .duration(webhook.timeout),

@@ -51,7 +51,8 @@ enum SubscriptionHandlers {
     _ request: Request, extraMembers: JSONObject = [:]
   ) {
     let isReplaced = request.engine.source(of: subscription) == nil
-    var document = SubscriptionDocument.value(subscription, isReplaced: isReplaced, secret: secret)
+    var document = SubscriptionDocument.value(
+      subscription, isReplaced: isReplaced, secret: secret, for: request.access.scopes)
     for (name, value) in extraMembers { document[name] = value }
     if request.isCustomer(of: subscription) { document = CustomerRules.redacted(document) }
     request.show(
@@ -75,6 +76,7 @@ enum SubscriptionHandlers {
       // The check holds only for this revision, because the operator may be adding credentials.
       revision = subscription.revision
     }
+    fields.createdBy = request.access.holder
     try CustomerRules.checkPublicURL(fields, of: subscription.spec.webhook)
     try await request.check(fields.filter)
     let fresh = SigningSecret.generate()
@@ -121,7 +123,8 @@ enum SubscriptionHandlers {
     let (shown, next) = page.cut(found) { $0.name }
     if includesStats { return await StatsHandlers.list(shown, page, next: next, request) }
     request.respond(page, shown, next: next, headers: Request.noCache) {
-      SubscriptionDocument.value($0, isReplaced: engine.source(of: $0) == nil)
+      SubscriptionDocument.value(
+        $0, isReplaced: engine.source(of: $0) == nil, for: request.access.scopes)
     }
   }
 }

@@ -24,7 +24,8 @@ enum SubscriptionStateHandlers {
         .forbidden, "The operator has paused this webhook. Ask the operator to resume it.")
     }
     let changed = try await request.change(.subscription) {
-      request.engine.setState(of: subscription, to: state, on: request.executor, reply: $0)
+      request.engine.setState(
+        of: subscription, to: state, by: request.access.holder, on: request.executor, reply: $0)
     }
     // After a change of the state, the runner releases the records by itself.
     if state == .active, subscription.spec.state == .active, changed.spec.webhook != nil {

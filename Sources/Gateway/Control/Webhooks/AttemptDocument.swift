@@ -60,7 +60,7 @@ enum AttemptDocument {
   ) -> JSONObject {
     var headers = JSONObject()
     for (name, value) in message.headers.fields where !hidden.contains(name) {
-      let isSecret = WebhookHeaders.isCredential(name)
+      let isSecret = WebhookSpec.isSecret(header: name)
       headers[name] = .string(isSecret ? WebhookSpec.redacted : value)
     }
     headers["webhook-timestamp"] = .string(String(time.milliseconds / 1000))

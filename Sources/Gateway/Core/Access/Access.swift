@@ -30,7 +30,7 @@ package final class Access: Sendable {
   let ticket: AccessSeal?
 
   /// Whether the client presented a valid ticket.
-  var isTicket: Bool { if case .ticket = credential { true } else { false } }
+  package var isTicket: Bool { if case .ticket = credential { true } else { false } }
 
   /// Whether the client presented an `EndpointLink`, from which no other credential may be derived.
   package var isLink: Bool { if case .endpointLink = credential { true } else { false } }
@@ -364,7 +364,7 @@ private enum PresentedCredential {
 extension Gateway {
   /// Whether clients must authenticate.
   package var requiresAuthentication: Bool {
-    configuration.alwaysRequiresAuthentication || engine.hasTokens
+    configuration.alwaysRequiresAuthentication || engine.requiresAuthentication
   }
 
   /// Rejects unauthenticated and rate-limited clients before the body is read. Scopes are checked later.
@@ -429,8 +429,9 @@ extension Gateway {
     }
   }
 
-  /// How long after its expiry a ticket still lets a browser reconnect.
-  private static let ticketSession = Duration.seconds(86_400)
+  /// How long after its expiry a ticket still lets a live read continue or reconnect. With the interval of
+  /// `OpenResponseWatcher`, this stays below an hour.
+  private static let ticketSession = Duration.seconds(3595)
 
   /// - Parameter isReturning: whether the client has already redeemed its ticket and is reconnecting.
   /// - Throws: `unauthenticated`, `forbidden`

@@ -233,7 +233,9 @@ package final class AuditTrail: Sendable {
 
   /// - Parameter answer: called once the entry is durable, or at once if writes are failing or slow.
   fileprivate func add(_ entry: AuditEntry, isRejection: Bool, respond: @escaping Respond) {
-    guard isAlwaysOn || engine.hasTokens || entry.token != nil else { return respond() }
+    guard isAlwaysOn || engine.requiresAuthentication || entry.token != nil else {
+      return respond()
+    }
     enum Outcome { case waits, isBehind(ByteBuffer), isOmitted }
     let (outcome, executor) = state.withLock { state -> (Outcome, (any Executor)?) in
       if isRejection, !state.allowsRejection(of: entry.token ?? "", at: clock.monotonic) {

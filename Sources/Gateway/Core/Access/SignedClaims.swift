@@ -80,7 +80,9 @@ extension SignedTokenRules {
         case .array(let all): all.compactMap(\.asString)
         default: []
         }
-      for scope in values.flatMap({ meanings[$0] ?? Scope($0).map { [$0] } ?? [] })
+      // Identity providers have roles named `admin` for other applications.
+      let named = values.filter { $0 != "admin" || meanings[$0] != nil }
+      for scope in named.flatMap({ meanings[$0] ?? Scope($0).map { [$0] } ?? [] })
       where !found.contains(scope) {
         guard found.count < Scopes.countMax else { throw Self.tooMany }
         found.append(scope)

@@ -104,6 +104,10 @@ package struct FilterText {
   package func inserting(_ parameters: FilterParameters) throws(FilterParameters.Fault) -> String {
     var result: [UInt8] = []
     var copied = 0
+    // Parentheses tell a ticket's pattern from the values in it, which must not act as wildcards.
+    let hasPattern = tokens.indices.contains {
+      ["like", "glob"].contains(text(at: $0).lowercased())
+    }
     for (index, token) in tokens.enumerated() where token.kind == .parameter {
       let label = text(at: index)
       let name = String(decoding: bytes[token.range].dropFirst(), as: UTF8.self)
@@ -128,9 +132,9 @@ package struct FilterText {
       }
       // The spaces keep a literal from merging with an adjacent token.
       result += bytes[copied..<token.range.lowerBound]
-      result.append(UInt8(ascii: " "))
+      result += (hasPattern && !isList ? " (" : " ").utf8
       result += literals.compactMap { $0 }.joined(separator: [UInt8(ascii: ",")])
-      result.append(UInt8(ascii: " "))
+      result += (hasPattern && !isList ? ") " : " ").utf8
       copied = token.range.upperBound
     }
     result += bytes[copied...]

@@ -50,6 +50,7 @@ enum PageResponse {
     guard plan.query.incarnation != nil, plan.range.isFixed else { return "no-cache" }
     // A shared cache must not serve the page to a client that is not authorized to read it.
     let isPrivate = request.access.holder != nil || request.head.headers["authorization"] != nil
-    return "\(isPrivate ? "private" : "public"), max-age=31536000, immutable"
+    // An erasure cannot reach a cache, so this is also how long an erased record can stay there.
+    return "\(isPrivate ? "private" : "public"), max-age=3600, immutable"
   }
 }

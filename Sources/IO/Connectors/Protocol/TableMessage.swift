@@ -9,6 +9,8 @@ struct TableMessage {
     case snapshotComplete
     /// The JSON Schema of the records that follow.
     case columns(JSONValue)
+    /// The next record that is not a delete omits these columns, which the row with the key fields `key` has.
+    case unchanged(columns: [String])
   }
 
   let stream: StreamName
@@ -16,13 +18,14 @@ struct TableMessage {
 
   /// Returns nil for any other trace.
   init?(trace: JSONValue?) {
-    let body = trace?["snapshot"] ?? trace?["columns"]
+    let body = trace?["snapshot"] ?? trace?["columns"] ?? trace?["unchanged"]
     guard let stream = StreamName(body?["stream_descriptor"]) else { return nil }
     self.stream = stream
     switch (trace?["type"]?.asString, body?["status"]?.asString, body?["json_schema"]) {
     case ("SNAPSHOT", "STARTED", _): content = .snapshotStarted
     case ("SNAPSHOT", "COMPLETE", _): content = .snapshotComplete
     case ("COLUMNS", _, let schema?): content = .columns(schema)
+    case ("UNCHANGED", _, _): content = .unchanged(columns: body?["columns"]?.asTexts ?? [])
     default: return nil
     }
   }

@@ -89,7 +89,7 @@ final class MirrorSweep {
 
   /// Adds about `remaining` keys of the table to the passes of its shards.
   private func collect(_ rows: Rows, remaining: Int, _ reply: @escaping Reply) {
-    tables.readRows(rows.route.stream, rows.after) { [self] result in
+    tables.readRows(rows.route.stream, .after(rows.after)) { [self] result in
       guard case .success(let found) = result else { return reply(result.map { _ in nil }) }
       guard let page = found else {
         unread.append(rows)

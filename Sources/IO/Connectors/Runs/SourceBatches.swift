@@ -15,6 +15,8 @@ package struct SourceRoute {
   package var snapshotEnd: SnapshotEnd?
   /// Whether no other resource or route appends to the stream.
   package var isOnlyWriter = false
+  /// Whether the source may omit unchanged columns, which the table's previous row then provides.
+  package var fillsUnchanged = false
 
   package enum SnapshotEnd { case mark, endOfRun }
 
@@ -68,14 +70,16 @@ struct SourceBatches {
     frameBytesMax = min(8 << 20, storeFrameBytesMax / 4)
   }
 
+  /// Needs no search for the stream of the previous record.
+  func match(_ name: StreamName) -> StreamMatcher.Match {
+    batches[last].route.name == name ? .requested(last) : matcher.match(name)
+  }
+
   /// Adds the record if it matches a requested stream.
   mutating func add(_ record: RecordLine) -> StreamMatcher.Match {
-    if batches[last].route.name != record.stream {
-      let match = matcher.match(record.stream)
-      guard case .requested(let index) = match else { return match }
-      last = index
-    }
-    let index = last
+    let match = match(record.stream)
+    guard case .requested(let index) = match else { return match }
+    last = index
     let route = batches[index].route
     let key =
       route.key.isEmpty

@@ -22,6 +22,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
   private var output = SourceOutput()
   private var isLastLineUnterminated = false
   private var batches: SourceBatches
+  private var unchanged = UnchangedColumns()
   private var states: SourceStates
   /// The notes of this run's last commit with records. Between runs, views learn of a refresh from the journal alone.
   private var journaledNotes = SourceNotes()
@@ -84,6 +85,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
   package func start(_ plan: ProcessPlan) {
     writer.committed = { [unowned self] records, bytes in
       quota.release(pendingBytes: writer.bytes)
+      unchanged.noteDurable(through: writer.lastDurableCommit)
       client.run(moved: records, bytes: bytes)
       client.run(checkpointed: writer.position)
       resumeReadingIfPossible()
@@ -161,7 +163,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
     _ read: ConnectorLine, _ line: UnsafeRawBufferPointer, of process: ConnectorProcess
   ) {
     switch read {
-    case .record(let record): add(record, of: process)
+    case .record(let record): addCompleted(record, of: process)
     case .state(let state):
       guard SourceStates.canBeKept(state) else {
         programFailure = ConnectorFailure(
@@ -194,11 +196,28 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
       if case .message(type: "TRACE", let message) = read,
         let table = TableMessage(trace: message["trace"])
       {
-        handle(table, of: process)
+        handle(table, line, of: process)
       }
       if let programFailure = read.report(to: client, line: line) {
         self.programFailure = programFailure.combined(up: self.programFailure)
       }
+    }
+  }
+
+  private func addCompleted(_ record: RecordLine, of process: ConnectorProcess) {
+    guard case .requested(let index) = batches.match(record.stream), routes[index].fillsUnchanged
+    else { return add(record, of: process) }
+    guard let data = unchanged.complete(record.data, routes[index], at: index) else {
+      let message =
+        "An update of \(record.stream) was left out, because it omits unchanged columns and the "
+        + "table lacks the previous row."
+      notes.differences.note(CopyDifference(.sourceGap, message, at: services.clock.now))
+      return
+    }
+    var completed = record
+    data.withUnsafeReadableBytes {
+      completed.data = $0
+      add(completed, of: process)
     }
   }
 
@@ -244,7 +263,9 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
 
   var isInterrupted: Bool { hasEnded || wasStopped || hasLostMessage || cause != nil }
 
-  private func handle(_ message: TableMessage, of process: ConnectorProcess) {
+  private func handle(
+    _ message: TableMessage, _ line: UnsafeRawBufferPointer, of process: ConnectorProcess
+  ) {
     guard case .requested(let index) = batches.matcher.match(message.stream) else { return }
     let route = routes[index]
     switch message.content {
@@ -254,7 +275,25 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
       hold(process) { [tables] reply in
         tables.declareColumns(route.stream, schema) { reply($0.failure) }
       }
+    case .unchanged(let columns) where route.fillsUnchanged:
+      let row = UnchangedColumns.row(in: line, route, at: index)
+      guard let row, unchanged.latest(row) == nil else {
+        return unchanged.expect(columns, from: row.flatMap(unchanged.latest), route: index)
+      }
+      hold(process) { [self] in expect(columns, fromStored: row, reply: $0) }
     default: break
+    }
+  }
+
+  private func expect(
+    _ columns: [String], fromStored row: UnchangedColumns.Row,
+    reply: @escaping SourceRefreshes.Reply
+  ) {
+    tables.readRows(routes[row.route].stream, .key(ByteBuffer(bytes: row.key))) { [self] result in
+      guard case .success(let page) = result, !isInterrupted else { return reply(result.failure) }
+      guard let page else { return expect(columns, fromStored: row, reply: reply) }
+      unchanged.expect(columns, from: page.rows.first?.value, route: row.route)
+      reply(nil)
     }
   }
 
@@ -334,6 +373,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
       try quota.reserve(frames)
       writer.commit(frames, states.array, needsJournal: notes != journaledNotes)
       if !frames.isEmpty { journaledNotes = notes }
+      if batches.bytes == 0 { unchanged.noteCommit(writer.lastCommit) }
     } catch {
       hasLostMessage = true
       programFailure = ConnectorFailure(.transient, "Quota exceeded: \(error).")

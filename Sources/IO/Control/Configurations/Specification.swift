@@ -28,6 +28,7 @@ package struct Specification: Sendable {
   /// Whether the destination supports the protocol extensions of the included ones.
   var keepsTables: Bool { document["keeps_tables"]?.asBool == true }
   /// Whether the source marks its snapshots and declares its columns, as the included ones do.
+  var omitsUnchanged: Bool { document["omits_unchanged"]?.asBool == true }
   var marksSnapshots: Bool { document["marks_snapshots"]?.asBool == true }
   /// Whether the source sends every existing row again after a reset.
   var resendsRows: Bool { document["resends_rows"]?.asBool == true }

@@ -224,7 +224,8 @@ extension Connectors {
       case .failure(let error): reply(.failure(error))
       case .success(let specification):
         let (vault, renewals) = (services.vault, services.renewals)
-        edit(connector, ifRevision: ifRevision, at: runExecutor, reply: reply) {
+        let client = fields.config.value == nil ? nil : fields.createdBy
+        edit(connector, ifRevision: ifRevision, by: client, at: runExecutor, reply: reply) {
           settings throws(CatalogError) in
           let before = settings
           settings.work = try fields.patched(settings.work)
@@ -263,10 +264,12 @@ extension Connectors {
   }
 
   package func command(
-    _ command: Command, _ connector: Connector, at runExecutor: RunExecutor,
+    _ command: Command, _ connector: Connector, by client: String? = nil,
+    at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>
   ) {
-    edit(connector, ifRevision: nil, at: runExecutor, reply: reply) {
+    let resumer = command == .resume && connector.spec.isPaused ? client : nil
+    edit(connector, ifRevision: nil, by: resumer, at: runExecutor, reply: reply) {
       settings throws(CatalogError) in
       switch command {
       case .resume where settings.lostGeneration == settings.generation:
@@ -306,11 +309,13 @@ extension Connectors {
   }
 
   private func edit(
-    _ connector: Connector, ifRevision: Revision?, at runExecutor: RunExecutor,
+    _ connector: Connector, ifRevision: Revision?, by client: String? = nil,
+    at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>,
     _ rule: @escaping @Sendable (inout ConnectorSettings) throws(CatalogError) -> Void
   ) {
-    services.edit(connector, ifRevision: ifRevision, at: runExecutor, rule) { [self] result in
+    services.edit(connector, ifRevision: ifRevision, by: client, at: runExecutor, rule) {
+      [self] result in
       switch result {
       case .failure(let error): reply(.failure(.catalog(error)))
       case .success(let changed): show(changed, at: runExecutor, reply: reply)

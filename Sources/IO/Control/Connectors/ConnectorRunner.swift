@@ -276,7 +276,7 @@ final class ConnectorRunner {
     guard streams.count == wanted.count else { return ended(CheckpointFailure.streamGone.end) }
     do throws(CatalogMismatch) {
       let start = try SourceStart(
-        wanted, into: streams, from: offer, marksSnapshots: specification?.marksSnapshots == true,
+        wanted, into: streams, from: offer, specification,
         services.engine)
       isRepeating = !start.catalog.fullRefreshStreams.isEmpty
       open(

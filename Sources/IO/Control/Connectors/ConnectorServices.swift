@@ -18,7 +18,8 @@ struct ConnectorServices: Sendable {
 
   /// Applies `rule` to the settings of this incarnation of the connector.
   func edit(
-    _ connector: Connector, ifRevision: Revision?, at runExecutor: RunExecutor,
+    _ connector: Connector, ifRevision: Revision?, by client: String? = nil,
+    at runExecutor: RunExecutor,
     _ rule: @escaping @Sendable (inout ConnectorSettings) throws(CatalogError) -> Void,
     reply: @escaping @Sendable (Result<Connector, CatalogError>) -> Void
   ) {
@@ -27,7 +28,9 @@ struct ConnectorServices: Sendable {
       edit: { now throws(CatalogError) in
         guard var settings = ConnectorSettings(now.spec.settings) else { throw .unreadableSettings }
         try rule(&settings)
-        return ConnectorDraft(streams: settings.streamsUsed, settings: settings.document)
+        var draft = ConnectorDraft(streams: settings.streamsUsed, settings: settings.document)
+        draft.createdBy = client
+        return draft
       }, on: runExecutor.executor, reply: reply)
   }
 

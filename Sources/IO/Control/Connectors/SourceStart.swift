@@ -7,12 +7,10 @@ struct SourceStart {
   private(set) var routes: [SourceRoute] = []
   let matcher: StreamMatcher
 
-  /// - Parameters:
-  ///   - streams: The Millrace stream for each element of `wanted`.
-  ///   - marksSnapshots: Whether the source sends a `TableMessage` for the snapshots and columns of change streams.
+  /// - Parameter streams: The Millrace stream for each element of `wanted`.
   init(
     _ wanted: [SourceStream], into streams: [Stream], from offer: ConfiguredCatalog.Offer,
-    marksSnapshots: Bool, _ engine: Engine
+    _ specification: Specification?, _ engine: Engine
   ) throws(CatalogMismatch) {
     let routeCounts = Dictionary(streams.map { ($0.name, 1) }, uniquingKeysWith: +)
     for (index, (wanted, stream)) in zip(wanted, streams).enumerated() {
@@ -21,9 +19,14 @@ struct SourceStart {
       route.isMirrored = wanted.isMirrored
       route.isOnlyWriter = engine.writerCount(of: stream) == 1 && routeCounts[stream.name] == 1
       try Self.check(route, in: catalog)
-      if marksSnapshots, catalog.changeStreams.contains(name), route.isOnlyWriter, !key.isEmpty {
+      if specification?.marksSnapshots == true, catalog.changeStreams.contains(name),
+        route.isOnlyWriter, !key.isEmpty
+      {
         route.snapshotEnd = .mark
-        catalog.extend(index, with: ["snapshots": true])
+        route.fillsUnchanged = specification?.omitsUnchanged == true && stream.table != nil
+        var extensions: JSONObject = ["snapshots": true]
+        if route.fillsUnchanged { extensions["fills_unchanged"] = true }
+        catalog.extend(index, with: extensions)
       } else if wanted.isMirrored || stream.table != nil && route.isOnlyWriter {
         route.snapshotEnd = .endOfRun
       }

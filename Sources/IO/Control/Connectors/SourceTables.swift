@@ -14,15 +14,19 @@ extension TableAccess {
         executor.execute { confined(outcome) }
       }
     }
-    self.init { stream, after, reply in
+    self.init { stream, rows, reply in
       guard let table = engine.stream(of: stream.use)?.table, let queries else {
         return reply(.failure(.streamGone))
       }
       let confined = executor.confine(reply)
-      let page = RowsRequest(.page(after: after, rowsMax: 20_000, bytesMax: 2 << 20))
+      let (selection, isFresh): (RowsRequest.Selection, Bool) =
+        switch rows {
+        case .after(let key): (.page(after: key, rowsMax: 20_000, bytesMax: 2 << 20), key == nil)
+        case .key(let key): (.key(key), true)
+        }
       let (clock, limit) = (queries.services.clock, queries.services.tuning.readWaitMax)
       let deadline = clock.monotonic + limit
-      queries.rows(of: table, page, fresh: after == nil, on: executor) { result in
+      queries.rows(of: table, RowsRequest(selection), fresh: isFresh, on: executor) { result in
         if case .failure(.unavailable) = result, clock.monotonic >= deadline {
           return confined(.success(nil))
         }

@@ -35,6 +35,7 @@ package struct PendingStateErasure: Sendable {
 
 extension Queries {
   private static let erasureWaitMax = Duration.seconds(10)
+  private static let restatingWaitMax = Duration.seconds(300)
   private static let erasurePolls = Backoff(from: .milliseconds(2), upTo: .milliseconds(100))
 
   /// Changes nothing. If the statement cannot be analyzed, the plan is `untraced`.
@@ -51,19 +52,12 @@ extension Queries {
         return reply(StateErasurePlan(trace: .untraced(reason: reason), keepsKey: false))
       }
       let inputs = query.inputs(reading: input.incarnation).map { trace.inputs[$0] }
-      var gap = inputs.compactMap(\.gap).first
-      if gap == nil, query.statementNumber != 0 {
-        gap =
-          "The view had another statement before, whose rows in the view's stream may have other "
-          + "keys."
-      }
+      let gap = inputs.compactMap(\.gap).first
       reply(
         StateErasurePlan(
           trace: gap.map { .untraced(reason: $0) } ?? (trace.isStateless ? .stateless : .traced),
           keepsKey: inputs.allSatisfy(\.keepsKey),
-          sharedRowsStep: query.kind == .view
-            && inputs.contains { $0.gap != nil && !$0.isGapInHistory }
-            ? sharedRowsStep(in: query) : nil))
+          sharedRowsStep: query.kind == .view && gap != nil ? sharedRowsStep(in: query) : nil))
     }
   }
 
@@ -100,7 +94,9 @@ extension Queries {
   ) {
     var ends = ends
     // The view may have a new row for a key since its own erasure, and that row must stay in its readers too.
-    if let origin, let erasures = engine.stream(of: input.use)?.view?.spec.erasures {
+    if let origin, keys != [ErasedKey.everyKey],
+      let erasures = engine.stream(of: input.use)?.view?.spec.erasures
+    {
       for entry in erasures.recent + erasures.pending where entry.origins.contains(origin) {
         ends = ends.map { min($0, entry.retraction?.changes.upperBound ?? $0) }
       }
@@ -152,7 +148,12 @@ extension Queries {
     else { return reply(.success(id)) }
     // A single server with a full disk cannot commit the step. A cascade would wait once for each of its streams.
     let outage = engine.isClustered ? nil : engine.unready
-    guard services.clock.monotonic < deadline, !engine.hasStopped, outage == nil else {
+    // Appending the rows of a large view again takes longer, and a repeated request would start that over.
+    let isAdvancing =
+      (entry.retraction != nil || entry.isCorrection) && query.spec.erasures.obstacle == nil
+      && !entry.awaitsInput
+    let limit = deadline + (isAdvancing ? Self.restatingWaitMax : .zero)
+    guard services.clock.monotonic < limit, !engine.hasStopped, outage == nil else {
       let cause = outage.map { ", because \($0)" } ?? ". \(waitingFor(entry, in: query).dropLast())"
       let reason =
         "the erasure is stored, but the \(query.kind.rawValue) \"\(query.name)\" has not applied "
@@ -180,6 +181,7 @@ extension Queries {
   package func waitingFor(_ entry: StateErasures.Entry, in query: ContinuousQuery) -> String {
     let erasures = query.spec.erasures
     if let obstacle = erasures.obstacle { return obstacle }
+    if entry.awaitsInput { return "A view that it reads has not applied the erasure yet." }
     guard entry.isApplied else { return "The keys are being retracted from the state." }
     guard entry.id <= erasures.sweptThrough else {
       let oldest = erasures.pending.first { $0.id > erasures.sweptThrough } ?? entry

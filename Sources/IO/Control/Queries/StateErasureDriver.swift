@@ -8,6 +8,8 @@ import Wire
 /// Each round does the first thing that remains to be done. All of them can be repeated after a crash or a move.
 final class StateErasureDriver {
   private static let backoff = Backoff(from: .milliseconds(10), upTo: .seconds(2))
+  /// Leaves half of a stream's limit for the erasures that replace its changes, each of which counts as one key.
+  private static let listedKeysMax = 5000
 
   private weak var runner: QueryRunner?
   private weak var owner: Queries?
@@ -16,8 +18,10 @@ final class StateErasureDriver {
   private var isRunning = false
   /// The number of consecutive rounds without progress.
   private var idleRounds = 0
-  /// The erasure whose keys are being erased in the view's stream, and the offset that this has reached.
-  private var search: (id: UInt64, offset: Offset)?
+  /// The latest erasure for which the changes of a stuck view have been hidden.
+  private var hiddenThrough: UInt64 = 0
+  /// The erasure whose keys in the view's stream have proved too numerous to list.
+  private var replacingID: UInt64 = 0
   /// The journal offset up to which the bytes are being removed for the erasures up to `id`. It stays the same between
   /// attempts, so that the removal can finish while the journal grows.
   private var removal: (id: UInt64, end: Offset)?
@@ -75,6 +79,11 @@ final class StateErasureDriver {
     if let entry = erasures.pending.first(where: { $0.retraction != nil && !$0.isApplied }) {
       return eraseChanges(of: entry, in: query, queries)
     }
+    if query.kind == .view, let next = erasures.pending.first(where: { $0.retraction == nil }),
+      prepare(next, in: query, isStuck: progress.isStuck, queries)
+    {
+      return
+    }
     let done = erasures.pending.prefix {
       $0.id <= removedThrough && queries.hasErasedChanges($0, of: query)
     }
@@ -129,9 +138,50 @@ final class StateErasureDriver {
 
   // MARK: The stream of a view
 
+  /// Does what must precede the retraction of a view's next erasure. Returns false if nothing remains.
+  private func prepare(
+    _ entry: StateErasures.Entry, in view: ContinuousQuery, isStuck: Bool, _ queries: Queries
+  ) -> Bool {
+    let engine = queries.engine
+    let input = view.inputs(reading: entry.input).first.flatMap {
+      engine.stream(of: view.spec.inputs[$0].stream)
+    }
+    let upstream = input?.view?.spec.erasures
+    if entry.awaitsInput, upstream?.pending.allSatisfy(\.isApplied) != false {
+      let shards = input?.shards ?? []
+      let refreshed = resume { (driver, error: AppendError?) in
+        guard error == nil else { return driver.endRound(hasAdvanced: false) }
+        let tails = shards.map(\.tail)
+        driver.store(in: view) {
+          $0.update(entry.id) { ($0.ends, $0.awaitsInput) = (tails, false) }
+        }
+      }
+      engine.refresh(shards, on: executor, then: refreshed)
+      return true
+    }
+    // The rows are withheld, so the changes must not show them either.
+    guard isStuck || entry.awaitsInput && upstream?.historyStatement == nil,
+      hiddenThrough < entry.id, engine.upgrade?.allowsRollback != true,
+      let stream = engine.output(of: view)
+    else { return false }
+    guard view.spec.erasures.historyStatement == nil else {
+      store(in: view) { $0.historyStatement = nil }
+      return true
+    }
+    erase([ErasedKey.everyKey], for: entry, in: view, before: stream.shards[0].tail) { driver, _ in
+      driver.hiddenThrough = entry.id
+      driver.endRound(hasAdvanced: true)
+    }
+    return true
+  }
+
+  /// Erases the rows of the keys where they can be listed, which leaves the other changes and resends nothing.
   private func eraseChanges(
     of entry: StateErasures.Entry, in view: ContinuousQuery, _ queries: Queries
   ) {
+    guard !entry.isCorrection, entry.id != replacingID,
+      view.spec.erasures.historyStatement == view.statementNumber
+    else { return replaceChanges(for: entry, in: view, queries) }
     guard entry.input != nil else {
       return eraseChanges(of: entry, matching: [.recordKey], in: view, queries)
     }
@@ -142,8 +192,11 @@ final class StateErasureDriver {
           return driver.wait(for: result.failure?.message, in: view)
         }
         let inputs = view.inputs(reading: entry.input).filter { $0 < view.currentInputs.count }
-        let layouts = inputs.compactMap { trace.inputs.dropFirst($0).first?.rowKey }
-        driver.eraseChanges(of: entry, matching: layouts, in: view, queries)
+          .compactMap { trace.inputs.dropFirst($0).first }
+        guard !inputs.contains(where: \.replacesHistory) else {
+          return driver.replaceChanges(for: entry, in: view, queries)
+        }
+        driver.eraseChanges(of: entry, matching: inputs.compactMap(\.rowKey), in: view, queries)
       })
   }
 
@@ -153,35 +206,63 @@ final class StateErasureDriver {
   ) {
     let (engine, end) = (queries.engine, entry.retraction?.changes.upperBound ?? .zero)
     guard let stream = engine.output(of: view) else { return endRound(hasAdvanced: false) }
-    let start = search.flatMap { $0.id == entry.id ? $0.offset : nil } ?? .zero
-    guard start < end else {
-      let latest = stream.erasures?.generation ?? 0
-      return store(in: view) { $0.update(entry.id) { $0.streamErasure = latest } }
-    }
-    KeySearch.findRowKeys(
-      of: entry, layouts: layouts, in: stream.shards[0], from: start, engine, on: executor
-    ) { [weak self] result in
+    KeySearch.findRowKeys(of: entry, layouts: layouts, in: stream.shards[0], engine, on: executor) {
+      [weak self] result in
       guard let self else { return }
       guard case .success(let found) = result else {
         return wait(for: result.failure?.message, in: view)
       }
-      let erased = resume { (driver, error: CatalogError?) in
-        guard let error else {
-          driver.search = (entry.id, found.end)
-          return driver.endRound(hasAdvanced: true)
-        }
-        let reason =
-          switch error {
-          case .limit(let message): message
-          default: "Not all nodes have confirmed the erasure, or it cannot be stored."
-          }
-        driver.wait(for: "The rows are not erased in the view's stream yet. \(reason)", in: view)
+      guard let keys = found,
+        keys.isEmpty || keys.count + (stream.erasures?.pendingKeys ?? 0) <= Self.listedKeysMax
+      else { return replaceChanges(for: entry, in: view, queries) }
+      erase(keys, for: entry, in: view, before: end) { driver, id in
+        driver.store(in: view) { $0.update(entry.id) { $0.streamErasure = id } }
       }
-      guard !found.keys.isEmpty else { return erased(nil) }
-      engine.erase(
-        keys: found.keys, in: stream, before: [end], origin: entry.origins.first, on: executor
-      ) { erased($0.failure) }
     }
+  }
+
+  /// The rule for every statement: the view appends its current rows again, and then erases all earlier changes.
+  private func replaceChanges(
+    for entry: StateErasures.Entry, in view: ContinuousQuery, _ queries: Queries
+  ) {
+    replacingID = entry.id
+    guard queries.engine.upgrade?.allowsRollback != true else {
+      return wait(for: "The view continues when the upgrade of the cluster is finished.", in: view)
+    }
+    let end = entry.retraction?.changes.upperBound ?? .zero
+    guard runner?.restateRows(from: end) == true else {
+      return wait(for: runner?.erasureProgress.obstacle, in: view)
+    }
+    erase([ErasedKey.everyKey], for: entry, in: view, before: end) { driver, id in
+      driver.store(in: view) { erasures in
+        erasures.historyStatement = view.statementNumber
+        erasures.update(entry.id) { $0.streamErasure = id }
+      }
+    }
+  }
+
+  /// Erases keys in the view's stream, and passes its latest erasure to `then`. A failure ends the round instead.
+  private func erase(
+    _ keys: [[UInt8]], for entry: StateErasures.Entry, in view: ContinuousQuery, before end: Offset,
+    then: @escaping (StateErasureDriver, UInt64) -> Void
+  ) {
+    guard let engine = owner?.engine, let stream = engine.output(of: view) else {
+      return endRound(hasAdvanced: false)
+    }
+    guard !keys.isEmpty, end > .zero else { return then(self, stream.erasures?.generation ?? 0) }
+    let erased = resume { (driver, result: Result<ErasureReceipt, CatalogError>) in
+      let prefix = "The rows are not erased in the view's stream yet."
+      switch result {
+      case .success(let receipt): then(driver, receipt.id)
+      case .failure(.limit(let message)): driver.wait(for: "\(prefix) \(message)", in: view)
+      case .failure:
+        let reason = "Not all nodes have confirmed the erasure, or it cannot be stored."
+        driver.wait(for: "\(prefix) \(reason)", in: view)
+      }
+    }
+    engine.erase(
+      keys: keys, in: stream, before: [end], origin: entry.origins.first, on: executor,
+      reply: erased)
   }
 
   // MARK: The journal and the state file

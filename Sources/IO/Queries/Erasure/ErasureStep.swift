@@ -24,6 +24,8 @@ package struct ErasureProgress: Sendable {
   package var journal: Journal?
   /// A sentence that says why the runner cannot continue with the erasures. It quotes no record.
   package var obstacle: String?
+  /// Whether the next erasure cannot be applied until someone intervenes.
+  package var isStuck = false
 }
 
 /// Confined to the journal's executor. Releasing it cancels the reply, and the session must then be closed.
@@ -51,10 +53,10 @@ final class ErasureStep {
   static func next(in erasures: StateErasures, after applied: AppliedErasure?) -> StateErasures
     .Entry?
   {
-    guard let applied else { return erasures.pending.first }
-    let last = erasures.pending.first { $0.id == applied.id }
-    guard last == nil || last?.retraction == applied.retraction else { return nil }
-    return erasures.pending.first { $0.id > applied.id || $0.retraction == nil }
+    let last = erasures.pending.first { $0.id == applied?.id }
+    guard last == nil || last?.retraction == applied?.retraction else { return nil }
+    let next = erasures.pending.first { $0.id > applied?.id ?? 0 || $0.retraction == nil }
+    return next?.awaitsInput == true ? nil : next
   }
 
   init(

@@ -38,17 +38,17 @@ package final class KeySearch {
     (outcome, end) = (Outcome(end: offsets.lowerBound), offsets.upperBound)
   }
 
-  /// Finds the keys to erase in a view's stream from `start` on, as many as one request can have: those that contain
-  /// an erased key, and those of the rows that the retraction has deleted.
+  /// Finds the keys to erase in a view's stream: those that contain an erased key, and those of the rows that the
+  /// retraction has deleted. Replies with nil if they exceed one request.
   package static func findRowKeys(
-    of erasure: StateErasures.Entry, layouts: [RowKeyLayout], in shard: Shard, from start: Offset,
+    of erasure: StateErasures.Entry, layouts: [RowKeyLayout], in shard: Shard,
     _ engine: Engine, on executor: any Executor,
-    reply: @escaping (Result<(keys: [[UInt8]], end: Offset), Failure>) -> Void
+    reply: @escaping (Result<[[UInt8]]?, Failure>) -> Void
   ) {
     let (erased, changes) = (
-      ErasedKeySet(erasure.keys), erasure.retraction?.changes ?? start..<start
+      ErasedKeySet(erasure.keys), erasure.retraction?.changes ?? .zero ..< .zero
     )
-    let first = min(layouts.isEmpty ? max(start, changes.lowerBound) : start, changes.upperBound)
+    let first = layouts.isEmpty ? changes.lowerBound : .zero
     var keys: Set<[UInt8]> = []
     KeySearch(shard, first..<changes.upperBound, engine, on: executor) { record in
       guard let key = record.key,
@@ -56,9 +56,10 @@ package final class KeySearch {
           || layouts.contains(where: { $0.matches(key, erased) })
       else { return true }
       keys.insert(Array(key))
-      return keys.count < StreamErasures.keysPerRequestMax
+      return keys.count <= StreamErasures.keysPerRequestMax
     } reply: { result in
-      reply(result.map { (keys.sorted { $0.lexicographicallyPrecedes($1) }, $0.end) })
+      let fits = keys.count <= StreamErasures.keysPerRequestMax
+      reply(result.map { _ in fits ? keys.sorted { $0.lexicographicallyPrecedes($1) } : nil })
     }.proceed()
   }
 

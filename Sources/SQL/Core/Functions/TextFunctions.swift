@@ -25,7 +25,11 @@ enum TextFunctions {
       }
       escape = only.value
     }
-    try match(call) { sqlite3_strlike($0, $1, escape) }
+    try match(call) { pattern, text in
+      guard call.connection.isTicket else { return sqlite3_strlike(pattern, text, escape) }
+      let exact = TicketFunctions.glob(forLike: String(cString: pattern), escape: escape)
+      return sqlite3_strglob(exact, text)
+    }
   }
 
   private static func glob(_ call: FunctionCall) throws(SQLError) {

@@ -149,6 +149,7 @@ extension SQLStatement: MessageStruct {
     code(&text)
     code(bytes: &parameters)
     code(&format)
+    code(&isTicket)
     code(unbounded: &rowsMax)
   }
 }

@@ -54,8 +54,8 @@ extension StatementRewriter {
     }
     let items = names.origin(ofResult: 0, of: query)
     if let item = items.expression, isTimeEquality(subject, item) {
-      collate(subject)
-    } else if !isPinned, kinds[items] == .unknown || kinds[items] == .timeText {
+      collate(subject, isQuiet: !isComputedTime(subject) && !isComputedTime(item))
+    } else if !connection.isTicket, kinds[items] == .unknown || kinds[items] == .timeText {
       collate(subject, isQuiet: true)
     }
     check(names.origin(of: subject), against: items)
@@ -114,6 +114,7 @@ extension StatementRewriter {
     guard !others.isEmpty, !operands.contains(where: { $0.withoutParentheses.kind == .row }) else {
       return
     }
+    defer { if connection.isTicket { matchTypes(of: others, to: subject, isOrdered: isOrdered) } }
     if let instant = operands.first(where: { kinds[$0] == .instant || isShiftedTime($0) }) {
       for operand in operands { convert(operand, comparedWith: instant, isOrdered: isOrdered) }
       return
@@ -128,11 +129,11 @@ extension StatementRewriter {
     let origin = names.origin(of: subject)
     let isCollated = others.contains { $0.contains { $0.kind == .collate } }
     if comparesTimes, !isCollated {
-      collate(subject)
+      collate(subject, isQuiet: !isOrdered && !operands.contains(where: isComputedTime))
     } else if !isOrdered, !isCollated, operands.allSatisfy({ kinds[$0] == .unknown }) {
       if joinsSources(operands) {
         for other in others { checkFields(origin, names.origin(of: other), areJoined: true) }
-      } else if !isPinned {
+      } else if !connection.isTicket {
         collate(subject, isQuiet: true)
       }
     }
@@ -143,10 +144,17 @@ extension StatementRewriter {
   /// Whether one side is known to be a time, which the other may spell differently. A join on two fields stays
   /// exact, so that it can use their index.
   func isTimeEquality(_ left: Expression, _ right: Expression) -> Bool {
-    guard !isPinned, kinds[left] == .timeText || kinds[right] == .timeText, mayBeTimeText(left),
+    guard !connection.isTicket, kinds[left] == .timeText || kinds[right] == .timeText,
+      mayBeTimeText(left),
       mayBeTimeText(right)
     else { return false }
     return ![left, right].allSatisfy { names.origin(of: $0).expression?.name == "date" }
+  }
+
+  /// Whether a function has made the value a time. A constant that only looks like one can be an ID.
+  func isComputedTime(_ expression: Expression) -> Bool {
+    kinds[expression] == .timeText
+      && names.origin(of: expression).expression?.contains { $0.kind == .call } == true
   }
 
   /// Whether the operands may come from different rows, so that a comparison may need an index.

@@ -78,7 +78,8 @@ extension StatementRewriter {
       // The collation must not spread to the expressions that use the result.
       if collate(first) { edits.wrap(call.range, "(", ") COLLATE BINARY", isInnermost: true) }
     case "nullif" where arguments.count == 2 && isTimeEquality(first, arguments[1]):
-      if collate(first) { edits.wrap(call.range, "(", ") COLLATE BINARY", isInnermost: true) }
+      guard collate(first, isQuiet: !arguments.contains(where: isComputedTime)) else { break }
+      edits.wrap(call.range, "(", ") COLLATE BINARY", isInnermost: true)
     case "date", "datetime", "time", "julianday", "unixepoch", "strftime":
       // These functions would take the milliseconds of early 1970 for seconds.
       guard let time = arguments.dropFirst(call.name == "strftime" ? 1 : 0).first,

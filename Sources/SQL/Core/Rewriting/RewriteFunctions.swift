@@ -41,6 +41,10 @@ enum RewriteFunctions {
         try JSONFunctions.search(call, hasPath: call.count == 4, probe: call.probe(call.count - 1))
       }
     },
+    SQLFunction(TicketFunctions.typed, 3) { FunctionCall.run($0, $1, $2, TicketFunctions.convert) },
+    SQLFunction(TicketFunctions.literal, 2) {
+      FunctionCall.run($0, $1, $2, TicketFunctions.escape)
+    },
     SQLFunction(term, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.convertTerm) },
     SQLFunction(difference, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.subtract) },
     SQLFunction(scaled, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.scale) },
@@ -244,7 +248,7 @@ extension FunctionCall {
   }
 
   @inline(always)
-  fileprivate func finishWithFirstArgument() { sqlite3_result_value(context, arguments[0]) }
+  func finishWithFirstArgument() { sqlite3_result_value(context, arguments[0]) }
 
   /// Computes the result from the arguments with a statement on the helper connection.
   fileprivate func finish(bySQLite sql: String) throws(SQLError) {

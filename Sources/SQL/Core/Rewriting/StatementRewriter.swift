@@ -20,9 +20,6 @@ package final class StatementRewriter {
   let connection: SQLConnection
   /// Whether the statement is ad hoc, so that it runs once and reads stored streams.
   let isAdHoc: Bool
-  /// Whether the statement is the condition of a ticket. Its equalities compare text exactly, because the IDs of two
-  /// users, such as `1001-2-3` and `1001-02-03`, can be spellings of one date.
-  let isPinned: Bool
   /// Whether `RIGHT` and `FULL` joins may be rewritten. The stored layout of a window does not allow for that.
   var rewritesOuterJoins = false
   var edits: TextEdits
@@ -51,14 +48,13 @@ package final class StatementRewriter {
   /// Returns nil if the statement exceeds the parser's limits.
   init?(
     _ sql: String, columns: TableColumns, declaredColumns: DeclaredColumns,
-    declared: [String: ValueKind], isAdHoc: Bool, isPinned: Bool, on connection: SQLConnection
+    declared: [String: ValueKind], isAdHoc: Bool, on connection: SQLConnection
   ) {
     text = Self.numberingParameters(of: SQLText(sql, in: .statement))
     guard let tree = SyntaxTree(text.tokens) else { return nil }
     self.tree = tree
     self.connection = connection
     self.isAdHoc = isAdHoc
-    self.isPinned = isPinned
     let fields = Dictionary(columns.fields.map { ($0.internalName.asciiLowercased, $0) }) { $1 }
     names = NameResolver(text.tokens) { stream, name in
       TableColumns.Metadata.named(name) != nil
@@ -190,6 +186,8 @@ package final class StatementRewriter {
     case .conditional where tokens[expression.token + 1].syntax != "when":
       let cases = stride(from: 1, to: children.count - 1, by: 2).map { children[$0] }
       compare(children[0], with: cases, isOrdered: false)
+    case .infix where connection.isTicket && ["like", "glob"].contains(expression.name):
+      escapeValues(in: children[1], isGlob: expression.name == "glob")
     case .infix where expression.isComparison: rewriteComparison(expression)
     case .infix where isExactOperation(expression): rewriteExactOperation(expression)
     case .infix: rewriteOperation(expression)

@@ -8,6 +8,8 @@ final class SQLConnection {
   let handle: OpaquePointer
   /// Whether the clock and `random()` are unavailable.
   let isDeterministic: Bool
+  /// Whether the statements decide what the holder of a ticket may see. See TicketRules.swift.
+  var isTicket = false
   var deadline = Deadline.never
   /// The value of `ms('now')`, which is the same throughout a statement.
   var statementTime = Timestamp(milliseconds: 0)

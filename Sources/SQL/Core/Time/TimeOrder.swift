@@ -7,7 +7,8 @@ import Wire
 /// A time takes the place of its text in UTC with nine decimals. Other text keeps its binary order.
 enum TimeOrder {
   static let collationName = FunctionCatalog.internalName("time")
-  /// The same order without warnings, for equalities of values that need not be times.
+  /// For equalities of values that need not be times. A date without a time of day stays text, because the IDs
+  /// `1001-2-3` and `1001-02-03` are spellings of one date.
   static let quietCollationName = FunctionCatalog.internalName("same_time")
 
   static let ambiguousNote =
@@ -22,7 +23,8 @@ enum TimeOrder {
 
   static func register(on connection: SQLConnection) -> Int32 {
     let status = sqlite3_create_collation(connection.handle, quietCollationName, SQLITE_UTF8, nil) {
-      TimeOrder.compare(RawBytes(start: $2, count: Int($1)), RawBytes(start: $4, count: Int($3)))
+      TimeOrder.compareQuietly(
+        RawBytes(start: $2, count: Int($1)), RawBytes(start: $4, count: Int($3)))
     }
     guard status == SQLITE_OK else { return status }
     return sqlite3_create_collation(
@@ -67,6 +69,14 @@ enum TimeOrder {
       warn(ambiguousNote)
     }
     return withKey(left) { left in withKey(right) { compareBytes(left, $0) } }
+  }
+
+  private static func compareQuietly(_ left: RawBytes, _ right: RawBytes) -> Int32 {
+    switch (TimeText(left)?.hasTimeOfDay == true, TimeText(right)?.hasTimeOfDay == true) {
+    case (true, true): compare(left, right)
+    case (false, false): compareBytes(left, right)
+    case (let isTime, _): isTime ? -1 : 1
+    }
   }
 
   /// Whether the value looks like a time but is ordered as plain text.

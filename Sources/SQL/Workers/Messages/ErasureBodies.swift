@@ -57,7 +57,7 @@ extension InputTrace: MessageStruct {
     code(&gap)
     code(&keepsKey)
     code(&rowKey)
-    code(&isGapInHistory)
+    code(&replacesHistory)
   }
 }
 

@@ -82,8 +82,10 @@ struct SegmentScrubber: Sendable {
 
   private func hasMatch(_ segment: SegmentCheckpoint, _ removal: Removal) throws -> Bool {
     var excluded: [Range<Offset>] = []
-    if case .erased(let mask) = removal, mask.keyHashes.count <= Self.filteredKeysMax {
-      KeyFilter.forEachBlock(of: reader.filterFile(of: segment), hashes: mask.keyHashes) { block in
+    if case .erased(let mask) = removal, let hashes = mask.keyHashes,
+      hashes.count <= Self.filteredKeysMax
+    {
+      KeyFilter.forEachBlock(of: reader.filterFile(of: segment), hashes: hashes) { block in
         if !block.mayContain { excluded.append(block.offsets) }
         return true
       }

@@ -179,10 +179,11 @@ final class ObjectScrubber {
   private func checkFilters(
     of object: TierObject, _ mask: ErasureMask, _ reply: @escaping Reply<Bool>
   ) {
+    guard let hashes = mask.keyHashes else { return reply(.success(true)) }
     let (executor, confined) = (objects.executor, objects.executor.confine(reply))
     let search: Reply<ByteBuffer> = onLocalSuccess(else: reply) { [context] filters in
       context.compressor.execute {
-        let run = ColdReader.firstRun(of: mask.keyHashes, in: filters, within: .zero..<object.end)
+        let run = ColdReader.firstRun(of: hashes, in: filters, within: .zero..<object.end)
         let mayMatch = run.offsets.lowerBound < object.end
         executor.execute { confined(.success(mayMatch)) }
       }

@@ -67,6 +67,24 @@ enum RowField {
 }
 
 extension FilterEqualities {
+  /// Has each integer as a number and as text, because a ticket's value takes the type of its column.
+  var inBothTypes: FilterEqualities {
+    var result = self
+    for (field, constants) in self where field != .key {
+      for constant in constants {
+        switch constant {
+        case .integer(let number): result[field]?.insert(.text(Array(String(number).utf8)))
+        case .text(let bytes):
+          guard let number = Int64(String(decoding: bytes, as: UTF8.self)),
+            String(number).utf8.elementsEqual(bytes)
+          else { continue }
+          result[field]?.insert(.integer(number))
+        }
+      }
+    }
+    return result
+  }
+
   /// Returns every combination of the constants of the longest prefix of `fields` that has at most `countMax` of them.
   /// The prefix ends before a field that is not compared.
   func combinations(of fields: [IndexedField], countMax: Int) -> [[FilterConstant]] {

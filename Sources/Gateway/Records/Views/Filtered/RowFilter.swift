@@ -80,8 +80,8 @@ package final class RowFilter {
     guard !isPrepared else { return done(nil) }
     check { [self] error in
       if let error { return done(Problem(error, in: sql.spec)) }
-      analyze(sql.spec.pinned) { [self] first in
-        analyze(sql.spec.condition) { [self] second in
+      analyze(sql.spec.pinned, isTicket: true) { [self] first in
+        analyze(sql.spec.condition, isTicket: false) { [self] second in
           do throws(SQLError) {
             pinned = try first.get()
             condition = try second.get()
@@ -107,14 +107,16 @@ package final class RowFilter {
     }
   }
 
-  private func analyze(_ text: String?, done: @escaping (Result<RowCondition?, SQLError>) -> Void) {
+  private func analyze(
+    _ text: String?, isTicket: Bool, done: @escaping (Result<RowCondition?, SQLError>) -> Void
+  ) {
     guard let text, let spec = FilterSpec(condition: text, projection: nil) else {
       return done(.success(nil))
     }
     SQLFilter.retryWhileBusy(on: executor) { [evaluator] reply in
       evaluator.findEqualities(in: spec, reply: reply)
     } done: { (result: Result<FilterEqualities, SQLError>) in
-      done(result.map { RowCondition(text, $0) })
+      done(result.map { RowCondition(text, isTicket ? $0.inBothTypes : $0) })
     }
   }
 

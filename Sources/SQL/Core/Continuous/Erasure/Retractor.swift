@@ -62,9 +62,7 @@ extension InputTrace {
   static let lookedUp = InputTrace(
     gap: "The key's record is removed from the joined table, but the rows keep the values that "
       + "they have taken from it.")
-  static let earlierRows = InputTrace(
-    gap: "The rows are corrected, but they have other keys than the records. Their earlier "
-      + "versions in the view's stream can still contain values of the key.", isGapInHistory: true)
+  static let earlierRows = InputTrace(replacesHistory: true)
 }
 
 extension GroupStore {
