@@ -23,7 +23,7 @@ def test_every_setting_of_the_server_is_a_value_or_the_charts_own() -> None:
     own = {
         "data", "listen", "tls-cert", "tls-key", "tls-client-ca", "tls-client-tokens", "admin-token-file", "insecure",
         "store", "store-credentials", "store-ca", "node", "gossip", "advertise", "join", "cluster-key", "zone",
-        "connector-key", "tier-url", "tier-credentials-file", "tier-key-file", "tier-ca-file"}
+        "connector-key", "tier-url", "tier-credentials-file", "tier-key-file", "tier-ca-file", "create-first-token"}
     said = subprocess.run([BINARY, "help", "serve"], capture_output=True, text=True, check=True).stdout
     settings = set(re.findall(r"^  --([a-z-]+)", said.partition("SETTINGS:")[2], re.MULTILINE))
     assert set(known) | own == settings - {"config", "print-config", "help", "version"}

@@ -20,7 +20,7 @@
 {{- end }}
 
 {{- define "millrace.settingsEnv" }}
-{{- range $name, $value := .Values.settings }}
+{{- range $name, $value := omit .Values.settings "allowed-hosts" }}
 {{- if ne (toString $value) "<nil>" }}
 - name: MILLRACE_{{ $name | upper | replace "-" "_" }}
   value: {{ include "millrace.text" $value | quote }}

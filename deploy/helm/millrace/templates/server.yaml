@@ -104,6 +104,11 @@ spec:
             - {name: MILLRACE_ADMIN_TOKEN_FILE, value: /etc/millrace/keys/admin-token}
             {{- else }}
             - {name: MILLRACE_INSECURE, value: "true"}
+            {{- $service := include "millrace.fullname" . }}
+            {{- $hosts := list $service (printf "%s.%s" $service .Release.Namespace) "*.svc" "*.svc.cluster.local" }}
+            {{- $hosts = concat $hosts .Values.ingress.hosts .Values.gateway.hostnames }}
+            {{- with get .Values.settings "allowed-hosts" }}{{ $hosts = append $hosts (include "millrace.text" .) }}{{ end }}
+            - {name: MILLRACE_ALLOWED_HOSTS, value: {{ join "," $hosts | quote }}}
             {{- end }}
             {{- if $certificate }}
             - {name: MILLRACE_TLS_CERT, value: /etc/millrace/tls/tls.crt}
