@@ -205,6 +205,8 @@ def test_later_ddl_that_blocks_writes_is_reported_even_after_a_fallback_to_full_
     assert fix(config_error(replica)) == 'ALTER TABLE "public"."item" REPLICA IDENTITY FULL'
     replica.catalog["streams"][0]["sync_mode"] = "full_refresh"
     assert fix(config_error(replica)) == 'ALTER TABLE "public"."item" REPLICA IDENTITY FULL'
+    replica.state = None
+    assert fix(config_error(replica)) == 'ALTER TABLE "public"."item" REPLICA IDENTITY FULL'
 
 
 def test_row_level_security_is_rejected_unless_it_shows_every_row(source, database, replica):

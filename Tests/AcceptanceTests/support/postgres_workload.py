@@ -120,6 +120,8 @@ class Workload:
         replication = {"method": "cdc", "slot": f"{self.source_database}_{name}", "publication": publication}
         config = {**self.postgres.config(self.source_database), "follow": True, "replication": replication,
                   "allow_partial_tables": True}
+        for table in keys:  # only a table fills in the large values that an update omits
+            self.server.create(f"{name}.{table}", {"table": True})
         self.server.connect(name, "source-postgres", config,
                             streams=[{"name": table, "stream": f"{name}.{table}"} for table in keys])
         for table, key in keys.items():

@@ -107,7 +107,8 @@ def check_queried_streams(connection, config: dict, streams: list, state: list, 
         progress = Progress(state, config, output, Marks([], output))
         for table in tables:
             definition = catalog.definitions.get(table.oid)
-            if progress[table] and not table.has_identity and definition and catalog.published_as(definition):
+            was_captured = progress[table] or table.oid in catalog.publication.entries  # the host may clear its state
+            if was_captured and not table.has_identity and definition and catalog.published_as(definition):
                 problems.reject(problems.table_problems(connection, catalog, table))
         if refused := problems.refused_tables(connection, config, [table for table in tables if progress[table]]):
             raise ConfigError(". ".join(refused.values()))
