@@ -433,6 +433,7 @@ def test_a_large_value_is_looked_up_only_after_its_transaction_is_visible(own_se
         source.execute("SELECT pg_reload_conf()")
         while writer.execute("SHOW synchronous_standby_names").fetchone() != ("absent",):
             time.sleep(0.01)
+        source.execute("CHECKPOINT")  # commits wait only after the checkpointer has loaded the setting too
         commit = threading.Thread(
             target=writer.execute, args=[f"INSERT INTO item VALUES (1, 1, {LARGE}); UPDATE item SET n = 2"])
         commit.start()
