@@ -47,7 +47,7 @@ tests=(
 )
 ci=(
   "${tests[@]}" "${package[@]}" "debootstrap program debootstrap" "nftables program nft"
-  "erlang-dialyzer erlang_library dialyzer" "shellcheck program shellcheck"
+  "erlang-dialyzer erlang_library dialyzer" "shellcheck program shellcheck" "pgbouncer program pgbouncer"
   "node-typescript program tsc" "eslint program eslint"
   # For the TypeScript client. Debian 12 has Node.js 18, so its tests then use the newer one that Playwright contains.
   "npm program npm" "node-react-dom file /usr/share/nodejs/react-dom/umd/react-dom.development.js"

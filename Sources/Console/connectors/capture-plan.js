@@ -132,7 +132,8 @@ function runSource(type, action, body) {
  */
 function obstacle({ source_defined_primary_key: key, supported_sync_modes: modes }) {
   if (!key?.length) return "It has no primary key, or only a deferrable one. Add a primary key, and capture it again.";
-  return modes.includes("incremental") ? "" : "The database does not log its changes. Set its REPLICA IDENTITY.";
+  if (modes.includes("incremental")) return "";
+  return "The database does not log all of its changes. Set its REPLICA IDENTITY, or see allow_partial_tables.";
 }
 
 /**

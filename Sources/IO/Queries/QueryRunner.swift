@@ -150,8 +150,9 @@ package final class QueryRunner {
     if case .createStream = failure?.remedy { endRun() }
     skip = skipping ? failure?.skip : nil
     (failure, setback, retries, status.lastError) = (nil, nil, 0, nil)
+    retractionFailure = nil
     guard let run else { return start() }
-    run.skip = skip
+    (run.skip, run.retracts) = (skip, true)
     run.setStepping(isStepping)
     changed()
   }
@@ -264,11 +265,13 @@ package final class QueryRunner {
     retractionFailure != nil || !isStepping && (run == nil || run?.isErasurePostponed == true)
   }
 
-  /// Whether the rows of a view can still have the data of an erased key.
+  /// Whether the rows can still have the data of an erased key. A table loses its row before the erasure, except after
+  /// a restore.
   private var hasErasedRows: Bool {
     let applied = run?.progress?.erasure?.id ?? 0
-    return query.kind == .view
-      && query.spec.erasures.pending.contains { $0.retraction == nil && $0.id > applied }
+    return query.spec.erasures.pending.contains {
+      $0.retraction == nil && $0.id > applied && (query.kind == .view || $0.listedID != nil)
+    }
   }
 
   /// Returns whether the view's stream has all current rows from `offset` on. If not, they are appended again.

@@ -46,7 +46,9 @@ final class TokenImporter: Sendable {
       await importAll()
     }
     if configuration.signed.isOn || configuration.adminTokenFile != nil {
-      await rememberAuthentication()
+      await withCheckedContinuation { continuation in
+        rememberAuthentication { continuation.resume() }
+      }
     } else if !engine.hasTokens, configuration.needsTokens {
       thread.stop()
       throw StartFailure(notToListenOn: configuration.listen, data: configuration.data)
@@ -66,14 +68,17 @@ final class TokenImporter: Sendable {
     }
   }
 
-  /// These credentials are not in the store, so a start without their settings must find that they existed.
-  private func rememberAuthentication() async {
-    let error: MetaError? = await withCheckedContinuation { continuation in
-      engine.catalog.layout.set(.authentication, on: thread) { continuation.resume(returning: $0) }
+  /// Calls `then` after the first attempt. These credentials are not in the store, so a start without their settings
+  /// must find that they existed.
+  private func rememberAuthentication(then: @escaping @Sendable () -> Void = {}) {
+    let finish: @Sendable (_ isStored: Bool) -> Void = { [self] isStored in
+      then()
+      guard !isStored, !isClosed.load(ordering: .acquiring) else { return }
+      thread.schedule(after: Self.interval) { [weak self] in self?.rememberAuthentication() }
     }
-    guard let error else { return }
-    logger.warning(
-      "cannot record that authentication is required; the next start retries: \(error)")
+    // The previous release would refuse a catalog with the flag.
+    guard engine.upgrade?.allowsRollback != true else { return finish(false) }
+    engine.catalog.layout.set(.authentication, on: thread) { finish($0 == nil) }
   }
 
   /// The secret is stored first, so that no crash leaves a token whose secret is lost.

@@ -112,8 +112,8 @@ struct RestoreCommand: AsyncParsableCommand {
     Cursors beyond the end of the backup and earlier ack IDs will be rejected.
     Records and streams that have expired since the backup are deleted when the server starts. To \
     read them, or to extend their retention first, start it with --rehearse.
-    Warning: tokens that were revoked or rotated since the backup are valid again. Check \
-    `millrace tokens list` and revoke them again before you let clients in.
+    Warning: secrets that were rotated since the backup are valid again, and so are revoked tokens \
+    unless an erasure list has repeated that. Check `millrace tokens list` before clients connect.
     """
 
   /// A directory with corrupt data is kept, because it may be the only copy.

@@ -51,8 +51,8 @@ enum RestoreDetection {
       logger.warning(
         """
         the data directory was restored or copied, or its log was truncated. Cursors beyond its \
-        records are rejected from now on. If you restored a backup, tokens that were revoked after \
-        the backup are valid again; revoke them again
+        records are rejected from now on. If you restored a backup without an erasure list, tokens \
+        that were revoked after the backup are valid again; revoke them again
         """)
       unlink(marker)
     }

@@ -49,6 +49,8 @@ class Marks:
         self.requested = set(self._keys)
         self._filled = {(table.schema, table.name) for configured, table in streams
                         if (configured.get("millrace") or {}).get("fills_unchanged")}
+        self.is_host_ahead = any((configured.get("millrace") or {}).get("ahead") for configured, _ in streams)
+        """Whether the host has records from after the saved state."""
         self.open: set[Name] = set()
         """The streams whose snapshot has started and is not complete."""
         self._output = output

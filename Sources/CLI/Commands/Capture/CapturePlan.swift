@@ -125,7 +125,8 @@ struct CapturePlan {
     guard entry["supported_sync_modes"]?.asArray?.contains("incremental") != true else {
       return nil
     }
-    return "The database does not log its changes. Set its REPLICA IDENTITY, and capture it again."
+    return "The database does not log all of its changes. Set its REPLICA IDENTITY. If it has "
+      + "generated columns or inheriting tables, see allow_partial_tables in the source's README."
   }
 
   private static func checkName(of table: CapturedTable, owner: String?) throws(CommandError) {

@@ -222,7 +222,8 @@ package struct ErasureReplay: Sendable {
       for key in entry.keys { entriesByHash[key.hash, default: []].append(entry) }
     }
     var lacking: [StateErasures.Entry] = []
-    for input in Set(reader.document.spec.inputs.map(\.stream.incarnation)).sorted() {
+    for input in Set(reader.document.spec.inputs.map(\.stream.incarnation)).sorted()
+    where !entries.contains(where: { $0.isCorrection && $0.input == input }) {
       for erasure in hidden[input] ?? [] {
         let isCovered = erasure.keys.allSatisfy { key in
           (entriesByHash[key.hash] ?? []).contains { entry in

@@ -35,8 +35,10 @@ struct UnreachedCopies: Sendable {
     let inStates = Dictionary(grouping: listed.filter { $0.kind != .stream }, by: \.resource)
     // A replay always reaches a table.
     for reader in try target.readers() where reader.kind != .table {
-      let own = Self.keyHashes(inStates[ListedErasure.Identity(of: reader.document)] ?? [])
-      for input in reader.document.spec.inputs {
+      let erasures = inStates[ListedErasure.Identity(of: reader.document)] ?? []
+      let own = Self.keyHashes(erasures)
+      let corrected = erasures.filter { $0.keys[0].isEveryKey }.map(\.stream?.incarnation)
+      for input in reader.document.spec.inputs where !corrected.contains(input.stream.incarnation) {
         _ = add(erased[input.stream.incarnation], except: own)
       }
     }

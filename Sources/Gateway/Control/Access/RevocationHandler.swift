@@ -20,12 +20,7 @@ enum RevocationHandler {
     try request.checkNotAbandoned()
     // These come first, because a request that fails after the deletion cannot be repeated.
     var affected = try await apply(revocation, request)
-    let layout = engine.catalog.layout
-    let error: MetaError? = await request.wait { reply in
-      guard disables else { return layout.set(.authentication, on: executor, reply: reply) }
-      layout.allowAnonymousClients(on: executor, reply: reply)
-    }
-    if let error { throw ResourceKind.token.problem(.failed("\(error)", applied: .maybe)) }
+    try await setAuthentication(isRequired: !disables, request)
     try await request.change(.token) {
       engine.deleteToken(token.name, ifRevision: revision, force: force, on: executor, reply: $0)
     }
@@ -39,6 +34,19 @@ enum RevocationHandler {
     var response: JSONObject = ["count": .int(affected.count)]
     response[revocation.successor == nil ? "paused" : "handed_over"] = .array(items)
     request.respond(response)
+  }
+
+  nonisolated(nonsending) private static func setAuthentication(
+    isRequired: Bool, _ request: Request
+  ) async throws(Problem) {
+    // The previous release would refuse a catalog with the flag. Another token remains, or `check` has failed.
+    guard request.engine.upgrade?.allowsRollback != true else { return }
+    let (layout, executor) = (request.engine.catalog.layout, request.executor)
+    let error: MetaError? = await request.wait { reply in
+      guard !isRequired else { return layout.set(.authentication, on: executor, reply: reply) }
+      layout.allowAnonymousClients(on: executor, reply: reply)
+    }
+    if let error { throw ResourceKind.token.problem(.failed("\(error)", applied: .maybe)) }
   }
 
   nonisolated(nonsending) private static func apply(_ revocation: Revocation, _ request: Request)
@@ -60,10 +68,16 @@ enum RevocationHandler {
     {
       throw Query.invalid("hand_over_to", "The value must be the name of another token.")
     }
-    guard disablesAuthentication else { return }
-    guard !request.engine.catalog.tokenIndex.hasSeveral,
-      !request.loop.configuration.alwaysRequiresAuthentication
-    else {
+    let hasOthers =
+      request.engine.catalog.tokenIndex.hasSeveral
+      || request.loop.configuration.alwaysRequiresAuthentication
+    if !hasOthers, !disablesAuthentication, request.engine.upgrade?.allowsRollback == true {
+      throw Problem(
+        .forbidden,
+        "Deleting the last token would turn authentication off while the cluster's upgrade is "
+          + "unfinished. Create another token first.")
+    }
+    if hasOthers, disablesAuthentication {
       throw Query.invalid(
         "disable_authentication",
         "The server would still require authentication. First delete all other tokens, remove "

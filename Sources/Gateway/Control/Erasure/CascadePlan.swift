@@ -94,7 +94,7 @@ struct CascadePlan {
       for reader in request.engine.users(that: .read, stream) {
         if let subscription = reader as? Subscription { add(subscription, to: &step) }
         guard let view = reader as? ContinuousQuery, view.kind == .view,
-          view.inputs(reading: stream.incarnation).allSatisfy({ view.spec.inputs[$0].isTable }),
+          view.spec.settings["tables"]?.asTexts?.contains(stream.name) == true,
           try await StateErasureCalls.plan(in: view, of: stream, request).trace == .traced
         else { continue }
         step.states.append(view)

@@ -99,10 +99,12 @@ package struct ConfiguredCatalog: Equatable {
       minimumGeneration: keepsOlder ? 0 : generation, sync: sync)
   }
 
-  /// Sets the protocol extensions of the stream with this index, which only the included connectors read.
+  /// Adds protocol extensions to the stream with this index, which only the included connectors read.
   package mutating func extend(_ index: Int, with members: JSONObject) {
     var stream = streams[index].asObject ?? [:]
-    stream["millrace"] = .object(members)
+    var extensions = stream["millrace"]?.asObject ?? [:]
+    for (name, value) in members { extensions[name] = value }
+    stream["millrace"] = .object(extensions)
     streams[index] = .object(stream)
   }
 

@@ -21,8 +21,10 @@ package struct SourceNotes: Equatable, Sendable {
   /// By the incarnation of the stream.
   var mirrors: [UInt64: Mirror] = [:]
   package var differences: [CopyDifference] = []
+  /// Whether the streams have records from after the source's state, which it will send again.
+  package var isAheadOfState = false
 
-  var isEmpty: Bool { mirrors.isEmpty && differences.isEmpty }
+  var isEmpty: Bool { mirrors.isEmpty && differences.isEmpty && !isAheadOfState }
 
   var state: JSONValue {
     func encode(_ offsets: [Offset]) -> JSONValue { .texts(offsets.map(\.description)) }
@@ -37,12 +39,15 @@ package struct SourceNotes: Equatable, Sendable {
       if mirror.isEnding { members["ending"] = true }
       streams[String(incarnation)] = .object(members)
     }
-    let notes: JSONValue = [
+    var notes: JSONObject = [
       "mirrors": .object(streams), "differences": .array(differences.map(\.document)),
     ]
+    if isAheadOfState { notes["ahead"] = true }
     return [
       "type": "STREAM",
-      "stream": ["stream_descriptor": ["name": .string(Self.stream.name)], "stream_state": notes],
+      "stream": [
+        "stream_descriptor": ["name": .string(Self.stream.name)], "stream_state": .object(notes),
+      ],
     ]
   }
 }
@@ -59,6 +64,7 @@ extension SourceNotes {
         start: decode(mirror["start"]) ?? [], refresh: marked ?? decode(mirror["refresh"]),
         isMarked: marked != nil, isEnding: mirror["ending"] == true)
     }
+    isAheadOfState = notes?["ahead"] == true
     differences = notes?["differences"]?.asArray?.compactMap { CopyDifference($0) } ?? []
   }
 }

@@ -173,6 +173,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
         return process.stop()
       }
       states.apply(state)
+      notes.isAheadOfState = false
       applyMarks(coveredBy: state.scope)
       commit(batches.drain(state.scope))
       if firstWholeCommit == .max { firstWholeCommit = writer.lastCommit }
@@ -361,6 +362,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
           + "message. They are being appended now, and will be duplicated if the run fails.")
     }
     firstWholeCommit = .max
+    notes.isAheadOfState = routes.contains(where: \.fillsUnchanged)
     commit(batches.takeAll())
   }
 

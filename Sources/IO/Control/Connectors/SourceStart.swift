@@ -90,6 +90,10 @@ struct SourceStart {
   /// - Parameter hasPosition: Whether an earlier run has stored a checkpoint, even if it has no state.
   mutating func beginRefreshes(in states: inout SourceStates, hasPosition: Bool) {
     let hasNoState = states.isEmpty
+    for (index, route) in routes.enumerated()
+    where route.fillsUnchanged && states.notes.isAheadOfState {
+      catalog.extend(index, with: ["ahead": true])
+    }
     // A source that no longer marks its snapshots would never end one that it had begun.
     let kept = routes.filter {
       $0.snapshotEnd == .mark || $0.snapshotEnd != nil && !states.notes.isMarked($0.stream)

@@ -127,7 +127,7 @@ class Progress(Checkpoints):
         """Takes `lsn`, the end of the WAL, as the time of the rows that an earlier run has read ahead of the log."""
         ahead = self.saved_position.get("ahead")  # older versions did not save which tables they had read from
         for stream in self._streams.values():
-            if ahead is None or stream.oid in ahead:
+            if ahead is None or stream.oid in ahead or self.marks.is_host_ahead:
                 stream.ahead_until = lsn
 
     def position_state(self) -> dict:
