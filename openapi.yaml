@@ -5978,8 +5978,9 @@ components:
       required: [type, name, incarnation, created_at, restore, id, requested_at, ends, hashes, checksum]
       additionalProperties: true
       properties:
-        type: { description: "The type of the resource: `stream`, `table`, `view` or `query`, or `token` for a revocation.", type: string }
+        type: { description: "The type of the resource: `stream`, `table`, `view` or `query`, or `token` for a revocation, or `copies` for those that an erasure has left.", type: string }
         name: { description: The name of the resource., type: string }
+        copies: { description: "For the type `copies`, their stored form.", type: array, items: {} }
         successor: { description: "For a revocation with `hand_over_to`, the name of that token.", type: string }
         incarnation: { $ref: "#/components/schemas/UInt64" }
         created_at: { description: When the resource was created., type: string }

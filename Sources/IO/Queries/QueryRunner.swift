@@ -16,7 +16,7 @@ package final class QueryRunner {
   /// A query that has just moved may fail a few times while its shards follow.
   private static let arrivalRetriesMax = 4
   /// After a retraction has failed, ordinary steps run for this long, because their records may remove the cause.
-  private static let retractionPause = Duration.seconds(30)
+  private static let retractionPauses = Backoff(from: .milliseconds(500), upTo: .seconds(30))
   static let statementChanged = RowsFailure.interrupted("The view's statement has just changed.")
   private static let withheld = RowsFailure.stopped(
     "The rows are withheld until the view has applied an erasure. Repair or resume the view and "
@@ -45,6 +45,7 @@ package final class QueryRunner {
   private var lastRejection: String?
   /// Why the last retraction failed, until the next attempt is due.
   private var retractionFailure: QueryFailure?
+  private var retractionRetry: (timer: ScheduledJob, failures: Int)?
   /// See `QueryRun.compactsPast`.
   private var compactsPast: Offset?
   /// Whether an erasure needs the rows of the view to be appended again, and where that last began.
@@ -150,9 +151,9 @@ package final class QueryRunner {
     if case .createStream = failure?.remedy { endRun() }
     skip = skipping ? failure?.skip : nil
     (failure, setback, retries, status.lastError) = (nil, nil, 0, nil)
-    retractionFailure = nil
+    if retractionFailure.take() != nil { retryRetraction(afterFailures: 1) }
     guard let run else { return start() }
-    (run.skip, run.retracts) = (skip, true)
+    run.skip = skip
     run.setStepping(isStepping)
     changed()
   }
@@ -255,7 +256,7 @@ package final class QueryRunner {
       obstacle =
         "The erasure follows the end of a transaction, snapshot, window or migration, or the "
         + "changes of an input view."
-        + (isStepping ? "" : " Resume the \(query.kind.rawValue).")
+        + (isStepping ? "" : " Resume the \(query.kind.rawValue), which is paused or has failed.")
     }
     return ErasureProgress(
       journal: journal ?? endedJournal, obstacle: obstacle, isStuck: isErasureStuck)
@@ -324,7 +325,7 @@ package final class QueryRunner {
 
   /// These texts can quote erased records.
   private func forgetQuotedRecords() {
-    (lastSkip, lastRejection) = (nil, nil)
+    (lastSkip, lastRejection, retractionRetry) = (nil, nil, nil)
     if let text = status.lastError?.redactedMessage { status.lastError?.message = text }
     if let text = failure?.redactedMessage { failure?.message = text }
   }
@@ -334,14 +335,20 @@ package final class QueryRunner {
       "an erasure in the \(query.kind.rawValue) \(query.name) has failed: \(reason.redactedMessage)"
     )
     retractionFailure = reason
+    retryRetraction(afterFailures: (retractionRetry?.failures ?? 0) + 1)
+    start()
+  }
+
+  private func retryRetraction(afterFailures failures: Int) {
+    retractionRetry?.timer.cancel()
     let retry = executor.confine { [weak self] (_: Void) in
       guard let self else { return }
       retractionFailure = nil
       run?.retracts = true
       run?.setStepping(isStepping)
     }
-    executor.schedule(after: Self.retractionPause) { retry(()) }
-    start()
+    let pause = Self.retractionPauses.delay(afterFailures: failures)
+    retractionRetry = (executor.schedule(after: pause) { retry(()) }, failures)
   }
 
   // MARK: Progress
@@ -449,7 +456,7 @@ package final class QueryRunner {
   private func serveReads() {
     guard readHold == nil else { return }
     guard !hasErasedRows else {
-      if isErasureStuck || query.spec.erasures.isInputStuck { reads.failAll(Self.withheld) }
+      if isErasureStuck || engine.hasStuckInput(query) { reads.failAll(Self.withheld) }
       return
     }
     let (stop, state) = (standstill, status.state)

@@ -334,7 +334,7 @@ def test_without_a_token_nobody_is_asked_and_from_the_first_on_everybody(fresh):
     assert server.request("DELETE", "/v1/tokens/first", headers=bearer(root)).json["code"] == "last_admin"
     narrowed = server.request("PATCH", "/v1/tokens/first", {"scopes": ["metrics:read"]}, headers=bearer(root))
     assert narrowed.json["code"] == "last_admin"
-    assert server.request("DELETE", "/v1/tokens/first?force=true", headers=bearer(root)).status == 204
+    assert server.request("DELETE", "/v1/tokens/first?disable_authentication=true", headers=bearer(root)).status == 204
     assert server.get("/v1/streams").status == 200
 
 

@@ -261,8 +261,8 @@ def test_there_is_none_without_a_token_and_the_first_one_is_its_first_entry(fres
     entry = trail.all()[1]
     assert (entry["path"], entry["address"], entry["token"]) == ("/v1/tokens/beside", None, None)
     # The last token takes the trail's writing with it, and the trail may be read as all else.
-    for name in ("beside", "root"):
-        deleted = server.request("DELETE", f"/v1/tokens/{name}?force=true", headers=bearer(root))
+    for name, option in ("beside", "force"), ("root", "disable_authentication"):
+        deleted = server.request("DELETE", f"/v1/tokens/{name}?{option}=true", headers=bearer(root))
         assert deleted.status == 204
     assert server.create("more")["name"] == "more"
     paths = [(entry["method"], entry["path"], entry["token"]) for entry in Trail(server.port).all()[2:]]

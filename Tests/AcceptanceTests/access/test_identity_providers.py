@@ -81,7 +81,7 @@ def provider(signers, tmp_path_factory):
     with contextlib.closing(Issuer(*keys)) as issuer:
         config.write_text(json.dumps({
             "jwt_issuer": issuer.url, "jwt_audience": AUDIENCE, "jwt_scope_claims": ["scope", "scp", "groups"],
-            "jwt_scope_map": [f"{group}=admin" for group in GROUPS] + ["ops=admin,clerk=metrics:read"]}))
+            "jwt_scope_map": [f"{group}=admin" for group in GROUPS] + ["ops=admin,clerk=metrics:read", "admin=admin"]}))
         with Server(arguments=["--config", str(config)]) as server:
             until(lambda: admin_status(server, signers["ES256"].sign("admin", iss=issuer.url)) == 200)
             yield server, issuer.url
@@ -150,11 +150,11 @@ def test_only_access_tokens_are_accepted(provider, signers, kind):
 def test_id_tokens_are_accepted_only_from_the_issuers_that_allow_them(fresh, signers, tmp_path):
     signer, keys = signers["ES256"], tmp_path / "keys.pem"
     keys.write_text(pem(signer.key))
-    entry = {"audience": AUDIENCE, "keys": str(keys)}
+    entry = {"audience": AUDIENCE, "keys": str(keys), "scope_map": ["admin=admin"]}
     entries = [{**entry, "issuer": "lenient", "accept_id_tokens": True}, {**entry, "issuer": "strict"}]
     server = fresh(
         "--jwt-issuer", "main", "--jwt-keys", str(keys), "--jwt-audience", AUDIENCE, "--jwt-accept-id-tokens",
-        "--jwt-issuers", json.dumps(entries)).start()
+        "--jwt-scope-map", "admin=admin", "--jwt-issuers", json.dumps(entries)).start()
     for iss, status in ("main", 200), ("lenient", 200), ("strict", 401):
         assert admin_status(server, signer.sign("admin", iss=iss, at_hash="aGFzaA", nonce="n")) == status
         assert admin_status(server, signer.sign("admin", iss=iss, typ="Refresh")) == 401
@@ -165,8 +165,9 @@ def test_each_issuer_has_its_own_keys_audience_and_scope_map(fresh, signers, tmp
     (tmp_path / "backend.pem").write_text(pem(backend.key))
     with contextlib.closing(Issuer(jwk(staff))) as first, contextlib.closing(Issuer(jwk(partner))) as second:
         entries = [
-            {"issuer": second.url, "audience": ["partners"], "scope_map": ["Sales, EMEA=admin"]},
-            {"issuer": "backend", "audience": AUDIENCE, "keys": str(tmp_path / "backend.pem")}]
+            {"issuer": second.url, "audience": ["partners"], "scope_map": ["Sales, EMEA=admin", "admin=admin"]},
+            {"issuer": "backend", "audience": AUDIENCE, "keys": str(tmp_path / "backend.pem"),
+             "scope_map": ["admin=admin"]}]
         server = fresh(
             "--jwt-issuer", first.url, "--jwt-audience", AUDIENCE, "--jwt-scope-map", "a=metrics:read Data Team=admin",
             "--jwt-issuers", json.dumps(entries)).start()
@@ -206,7 +207,7 @@ def test_an_invalid_discovery_document_is_logged_and_retried(fresh, signers, ove
     signer = signers["ES256"]
     with contextlib.closing(Issuer(jwk(signer))) as issuer:
         issuer.overrides = override
-        server = fresh("--jwt-issuer", issuer.url, "--jwt-audience", AUDIENCE).start()
+        server = fresh("--jwt-issuer", issuer.url, "--jwt-audience", AUDIENCE, "--jwt-scope-map", "admin=admin").start()
         token = signer.sign("admin", iss=issuer.url, lasts=600)
         assert admin_status(server, token) == 401 and issuer.key_fetches == 0
         until(lambda: "discovery document" in server.log_text())

@@ -20,7 +20,7 @@ from support.tokens import bearer, call
 
 ALGORITHMS = ["EdDSA", "ES256", "RS256", "HS256"]
 ISSUER = "https://id.example"
-FOR_US = ["--jwt-audience", AUDIENCE]
+FOR_US = ["--jwt-audience", AUDIENCE, "--jwt-scope-map", "admin=admin"]
 
 OPERATIONS = [
     ("GET", "/v1/streams", None), ("GET", "/v1/streams/orders/records", None),
@@ -238,7 +238,7 @@ def test_secrets_and_tokens_are_in_no_log(signed, signers):
 def test_which_claim_becomes_which_scope_is_a_setting(fresh, tmp_path):
     signer = Signer("HS256")
     server = fresh(
-        *files(tmp_path, [signer])[2:], *FOR_US, "--jwt-scope-claims", "permissions,/realm_access/roles",
+        *files(tmp_path, [signer])[2:], *FOR_US[:2], "--jwt-scope-claims", "permissions,/realm_access/roles",
         "--jwt-scope-map", "ops=admin,clerk=streams:read:a,clerk=streams:append:a,metrics:read=").start()
 
     def status(path="/v1/streams/a/records", method="GET", body=None, **others):
@@ -486,13 +486,13 @@ def refusal(tmp_path, *arguments):
 
 
 @pytest.mark.parametrize("flags, word", [
-    (["--jwt-keys", "KEYS"], "jwt-audience"), (["--jwt-secret", "SECRET"], "jwt-audience"), (FOR_US, "jwt-keys"),
+    (["--jwt-keys", "KEYS"], "jwt-audience"), (["--jwt-secret", "SECRET"], "jwt-audience"), (FOR_US[:2], "jwt-keys"),
     (["--jwt-keys-url", "https://id.example/keys", *FOR_US], "jwt-issuer"),
     (["--jwt-keys-url", "http://id.example/keys", "--jwt-issuer", ISSUER, *FOR_US], "http"),
     (["--jwt-keys-url", "http://127.0.0.1.example/", "--jwt-issuer", ISSUER, *FOR_US], "http"),
     (["--jwt-keys-url", "file:///etc/passwd", "--jwt-issuer", ISSUER, *FOR_US], "jwt-keys-url"),
-    (["--jwt-keys", "KEYS", *FOR_US, "--jwt-scope-map", "ops"], "ops=admin"),
-    (["--jwt-keys", "KEYS", *FOR_US, "--jwt-scope-map", "ops=root"], "ops=admin")])
+    (["--jwt-keys", "KEYS", *FOR_US[:2], "--jwt-scope-map", "ops"], "ops=admin"),
+    (["--jwt-keys", "KEYS", *FOR_US[:2], "--jwt-scope-map", "ops=root"], "ops=admin")])
 def test_settings_that_would_let_in_too_many_are_refused(tmp_path, signers, flags, word):
     _, keys, _, secret = files(tmp_path, signers.values())
     assert word in refusal(tmp_path, *[{"KEYS": keys, "SECRET": secret}.get(flag, flag) for flag in flags])

@@ -141,7 +141,7 @@ def test_tokens(fresh, tmp_path):
     cli.run("streams", "show", "a", variables={"MILLRACE_TOKEN": rotated})
     cli.run("tokens", "delete", "ci", variables=admin)
     cli.run("tokens", "delete", "root", variables=admin, code=1)
-    cli.run("tokens", "delete", "root", "--force", variables=admin)
+    cli.run("tokens", "delete", "root", "--disable-authentication", variables=admin)
 
 
 def test_a_mistyped_command_names_the_nearest(cli):

@@ -25,7 +25,8 @@ def signed(tmp_path_factory):
     folder, signer = scratch(), Signer("HS256")
     secret = tmp_path_factory.mktemp("signer") / "secret"
     secret.write_text(signer.key)
-    made = Cluster(folder, BINARY, settings=["--jwt-secret", str(secret), "--jwt-audience", AUDIENCE])
+    made = Cluster(folder, BINARY, settings=[
+        "--jwt-secret", str(secret), "--jwt-audience", AUDIENCE, "--jwt-scope-map", "admin=admin"])
     try:
         made.start()
         admin = bearer(signer.sign("admin", lasts=3600))

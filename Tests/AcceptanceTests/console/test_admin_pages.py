@@ -208,7 +208,7 @@ def test_create_edit_rotate_and_revoke_tokens(console, fresh):
     assert rotate() != root
     revoke("root")
     console.see("This is the last token with the scope admin.")
-    console.fill({"Revoke the last admin token anyway": True})
+    console.fill({"Revoke the last admin token anyway": True, "Turn authentication off": True})
     console.click("Revoke")
     console.see("No tokens yet")
 

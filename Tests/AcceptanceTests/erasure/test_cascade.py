@@ -10,6 +10,7 @@ import sqlite3
 
 import pytest
 
+from support import erased_stream
 from support.backups import take as take_backup
 from support.cli import Cli
 from support.connectors import ConnectorServer
@@ -48,7 +49,7 @@ def places(items):
 
 def wait_done(server, stream, result):
     path = f"/v1/streams/{stream}/erasures/{result['erasure']['id']}"
-    wait_for(server, path, lambda status: status["state"] == "done")
+    erased_stream.wait_done(server, path)
 
 
 def keys(server, stream):
@@ -114,7 +115,7 @@ def test_no_file_keeps_the_person_and_everything_else_stays(pipeline, tmp_path):
             ("dead_letters", "dead"), ("consumer", "worker"), ("webhook", "hook"), ("connector", "copy"),
             ("source_connector", "crm")}
         assert places(preview["copies"]) == {
-            ("view", "cities"), ("source_connector", "crm"), ("webhook", "hook"), ("consumer", "worker")}
+            ("source_connector", "crm"), ("webhook", "hook"), ("consumer", "worker")}
         assert preview["records"] == "1" and sorted(rows(server, "people")) == NAMES
 
         result = cascade(server, "people")
@@ -262,7 +263,7 @@ def test_a_rejected_cascade_appends_no_delete(pipeline, tmp_path):
     append(server, "s", map(person, NAMES), key="id")
     # The stream reaches its limit of pending keys.
     for part in range(10):
-        body = {"keys": [f"{part}-{number}" for number in range(1000)]}
+        body = {"keys": [f"{part}-{number}" for number in range(1000)], "cascade": False}
         assert server.request("POST", "/v1/streams/s:erase", body).status == 200
     assert send(server, "s").json["code"] == "catalog_full" and keys(server, "s") == NAMES
 
@@ -303,9 +304,10 @@ def test_forks_and_cycles_are_followed_and_untraced_copies_are_named(fresh, tmp_
     create(server, "queries", "rekey", "SELECT city, note FROM s", into="by-city", key="city")
     wait_for_records(server, "by-city", 3)
     assert "note-of-ada" in json.dumps(server.read_all("branch"))
-    output = Cli(tmp_path, server).run("streams", "erase", "s", "--key", "ada", "--cascade", "--wait").output
-    plan, copies = output.split("Copies may remain")
-    assert "fork branch" in plan and "dead_letters retry" in plan and "The bytes are removed" in copies
+    result = Cli(tmp_path, server).run("streams", "erase", "s", "--key", "ada", "--cascade", "--wait", code=1)
+    plan, copies = result.output.split("Copies may remain")
+    assert "fork branch" in plan and "dead_letters retry" in plan
+    assert "Copies remain in: stream by-city, stream shared." in result.error
     assert "dead_letters shared" in copies and "query_output by-city" in copies
     for stream in ("s", "retry", "branch"):
         assert keys(server, stream) == ["bob", "eve"], stream

@@ -115,7 +115,7 @@ def test_a_cascade_is_incomplete_if_any_unfinished_part_is_deleted(fresh, tmp_pa
     assert "deleted before" in people.status(erasure)["warning"]
     restart(server, *AT_ONCE)
     assert final_status(people, erasure)["state"] == "incomplete"
-    assert final_status(people, cascade(people))["state"] == "done"
+    people.wait_done(cascade(people))
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])

@@ -35,7 +35,7 @@ def server() -> Iterator[Server]:
 
 
 def erase(server: Server, stream: str, key: str = GONE) -> None:
-    response = server.request("POST", f"/v1/streams/{stream}:erase", {"key": key})
+    response = server.request("POST", f"/v1/streams/{stream}:erase", {"key": key, "cascade": False})
     assert response.status == 200, response
 
 

@@ -15,6 +15,7 @@ ALWAYS = [("http_caches", None), ("backups", None)]
 
 
 def erase(server, stream, body, query="", secret=None):
+    body = {"cascade": False, **body}
     answer = server.request("POST", f"/v1/streams/{stream}:erase{query}", body, secret and bearer(secret))
     assert answer.status == 200, answer
     return conforming(answer.json, "/v1/streams/{stream}:erase", "post")

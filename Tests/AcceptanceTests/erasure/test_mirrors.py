@@ -38,7 +38,7 @@ class Mirror:
 
 def erase(server, stream, *keys, **options):
     """Returns the path of the erasure, and the response."""
-    response = server.request("POST", f"/v1/streams/{stream}:erase", {"keys": keys, **options})
+    response = server.request("POST", f"/v1/streams/{stream}:erase", {"keys": keys, "cascade": False, **options})
     assert response.status == 200, response
     return f"/v1/streams/{stream}/erasures/{response.json['erasure']['id']}", response.json
 

@@ -9,6 +9,7 @@ import threading
 
 import pytest
 
+from support import erased_stream
 from support.cli import Cli
 from support.erased_stream import AT_ONCE, file_contents
 from support.monitoring import conforming
@@ -105,7 +106,7 @@ def erase(server, path, body, query=""):
 
 
 def wait_done(server, path, result):
-    wait_for(server, f"{path}/erasures/{result['erasure']['id']}", lambda status: status["state"] == "done")
+    erased_stream.wait_done(server, f"{path}/erasures/{result['erasure']['id']}")
 
 
 class Pipeline:
@@ -261,7 +262,7 @@ def test_a_cascade_retracts_retimed_and_deferred_records_and_names_what_stages_k
     assert (rows(server, "deferred"), list(rows(server, "union").values())) == ({}, [{"n": 4}])
     result = erase(server, "/v1/streams/events", {"key": "once-1.", "cascade": True})
     reasons = {copy.get("name"): json.dumps(copy) for copy in result["copies"]}
-    assert "The rows are corrected" in reasons["aged"] and "cannot be traced" in reasons["union"]
+    assert "aged" not in reasons and "cannot be traced" in reasons["union"]
     change(server, "users", [("once-1.", {"doc": "1"}), ("bob", {"doc": "2"})])
     assert [row["tag"] for row in rows(server, "deferred").values()] == ["tag-2."]
     assert [list(rows(server, name).values()) for name in ("aged", "union")] == [[{"n": 1}], [{"n": 4}]]
@@ -375,7 +376,7 @@ def rebuild(server, view, sql):
     wait_for(server, f"/v1/views/{view}", lambda status: status["sql"] == sql and not status.get("replacement"))
 
 
-def test_a_view_that_was_rebuilt_over_another_input_is_named_until_its_row_is_erased(fresh):
+def test_a_view_that_was_rebuilt_over_another_input_is_named_as_a_copy(fresh):
     server = fresh(*AT_ONCE).start()
     for stream, who in [("events", "once-1."), ("others", "bob")]:
         server.create(stream)
@@ -387,11 +388,9 @@ def test_a_view_that_was_rebuilt_over_another_input_is_named_until_its_row_is_er
     server.start()
     result = erase(server, "/v1/streams/events", {"key": "once-1.", "cascade": True})
     assert "/v1/views/v:erase" in next_step(result, "v")
+    assert result["erasure"]["copies"] == [{"type": "view", "name": "v"}]
     wait_done(server, "/v1/streams/events", result)
-    path = f"/v1/streams/events/erasures/{result['erasure']['id']}"
-    assert "rebuilt (v)" in server.get(path).json["warning"]
     wait_done(server, "/v1/views/v", erase(server, "/v1/views/v", {"key": "once-1."}))
-    assert "warning" not in server.get(path).json
     assert traces(server, {"once-1."}) == {} and rows(server, "v") == {"bob": {"n": 1}}
 
 

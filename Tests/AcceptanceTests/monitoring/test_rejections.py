@@ -141,7 +141,8 @@ def test_a_token_sees_only_what_its_scopes_allow(fresh, tmp_path):
 def test_only_tokens_that_were_valid_for_the_stream_are_recorded(fresh, tmp_path):
     signer, forger = Signer("EdDSA"), Signer("EdDSA")
     (tmp_path / "keys.pem").write_text(pem(signer.key))
-    server = fresh("--jwt-keys", str(tmp_path / "keys.pem"), "--jwt-audience", AUDIENCE).start()
+    server = fresh("--jwt-keys", str(tmp_path / "keys.pem"), "--jwt-audience", AUDIENCE,
+                   "--jwt-scope-map", "admin=admin").start()
     tokens = Tokens(server.port, tmp_path / "foreign", signer.sign("admin", lasts=600))
     revoked = tokens.make("shipper", ["streams:append:orders"])
     assert post(server, "orders", secret=revoked).status == 200

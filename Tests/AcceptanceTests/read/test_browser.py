@@ -247,6 +247,6 @@ def test_a_foreign_page_tails_by_a_ticket_through_a_restart(page, foreign, fresh
     wait_for(page, 2)
     assert values(page) == [0, 1]
     # Once the token is gone it is told, asks once more, and gives up.
-    assert server.request("DELETE", "/v1/tokens/root?force=true", headers=root).status == 204
+    assert server.request("DELETE", "/v1/tokens/root?disable_authentication=true", headers=root).status == 204
     assert server.request("PUT", "/v1/tokens/root", {"scopes": ["admin"]}).status == 201
     page.wait(f"source.readyState == {CLOSED}", 60)

@@ -319,7 +319,8 @@ def test_a_ticket_for_a_statement_needs_authentication_to_be_on(fresh):
 def test_a_jwt_can_issue_a_ticket_for_a_statement(fresh, tmp_path):
     signer = Signer("HS256")
     (tmp_path / "secret").write_text(signer.key + "\n")
-    server = fresh("--jwt-secret", str(tmp_path / "secret"), "--jwt-audience", AUDIENCE).start()
+    server = fresh("--jwt-secret", str(tmp_path / "secret"), "--jwt-audience", AUDIENCE,
+                   "--jwt-scope-map", "admin=admin").start()
     token = bearer(signer.sign("admin"))
     assert server.request("PUT", "/v1/streams/orders", {}, token).status == 201
     made = server.request("POST", "/v1/tickets", {"path": "/v1/sql", "sql": "SELECT count(*) FROM orders"}, token)

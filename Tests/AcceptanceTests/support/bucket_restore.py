@@ -66,7 +66,7 @@ def lose(server: Server, bucket: Bucket) -> None:
 
 def erase(server: Server, stream: str, key: str) -> str:
     """Returns the path of the erasure's status."""
-    response = server.request("POST", f"/v1/streams/{stream}:erase", {"key": key})
+    response = server.request("POST", f"/v1/streams/{stream}:erase", {"key": key, "cascade": False})
     assert response.status == 200, response
     return f"/v1/streams/{stream}/erasures/{response.json['erasure']['id']}"
 

@@ -59,15 +59,19 @@ class ErasedStream:
         self.earliest[shard] = max(before, self.earliest[shard])
 
     def erase(self, *keys: str, **options: Any) -> str:
-        """Returns the ID of the erasure."""
+        """Returns the ID of the erasure, which cascades only on request."""
         self.erased |= {record["headers"]["tag"] for shard in self.records for record in shard if record["key"] in keys}
-        return self.call("POST", ":erase", {"keys": keys, **options})["erasure"]["id"]
+        return self.call("POST", ":erase", {"keys": keys, "cascade": False, **options})["erasure"]["id"]
 
     def status(self, erasure: str) -> dict[str, Any]:
         return self.call("GET", f"/erasures/{erasure}")
 
     def wait_done(self, erasure: str) -> None:
+        """Accepts the copies that the erasure has left in other resources."""
         try:
+            until(lambda: self.status(erasure)["state"] != "removing")
+            if "copies" in self.status(erasure):
+                self.server.request("POST", f"{self.path}/erasures:dismiss?erasure={erasure}")
             until(lambda: self.status(erasure)["state"] == "done")
         finally:
             print(self.status(erasure))
@@ -124,6 +128,10 @@ def leave_copies_in_deleted_resources(stream: ErasedStream, key: str) -> None:
 
 
 def wait_done(server: Server, erasure: str) -> None:
+    """Waits for the erasure with this path, and accepts the copies that it has left in other resources."""
+    if "copies" in wait_for(server, erasure, lambda status: status["state"] != "removing"):
+        _, _, _, name, _, identifier = erasure.split("/")
+        server.request("POST", f"/v1/streams/{name}/erasures:dismiss?erasure={identifier}")
     wait_for(server, erasure, lambda status: status["state"] == "done")
 
 

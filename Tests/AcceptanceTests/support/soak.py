@@ -454,6 +454,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "eraseKey": (2, lambda client: Ask(
         {"key": client.any("k", "none")}, query=client.any("", "", "?dry_run=true"),
         names={"stream": client.some("stream")})),
+    "dismissErasureCopies": (1, PLAIN),
     "listErasures": (1, LIST), "getErasure": (1, lambda client: Ask(names=client.erasure)), "getTier": (1, PLAIN),
     "getTable": (1, PLAIN), "listStreamRejections": (1, PLAIN),
     "closeStream": (1, lambda client: Ask(names=client.own("stream"))),

@@ -160,10 +160,11 @@ def test_one_row_that_a_view_rejects_is_a_problem(server, name):
 def test_a_key_is_erased_only_after_its_row_is_deleted(server, name):
     server.create(name, {"table": True})
     change(server, name, [("ada", {"name": "Ada"})])
-    refused = server.request("POST", f"/v1/streams/{name}:erase", {"key": "ada"})
+    body = {"key": "ada", "cascade": False}
+    refused = server.request("POST", f"/v1/streams/{name}:erase", body)
     assert refused.status == 403 and "ada" not in refused.body.decode().lower()
     change(server, name, [("ada", None)])
-    copies = server.request("POST", f"/v1/streams/{name}:erase?dry_run=true", {"key": "ada"}).json["copies"]
+    copies = server.request("POST", f"/v1/streams/{name}:erase?dry_run=true", body).json["copies"]
     assert copies[0]["type"] == "table"
 
 

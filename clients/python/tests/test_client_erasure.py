@@ -9,7 +9,8 @@ def test_erased_records_are_skipped(url, stream):
     with millrace.Client(url) as client:
         client.append_many(stream, [millrace.New(key, key=key) for key in "abac"])
         assert client.erase_key(stream, "a", dry_run=True)["records"] == "2"
-        assert [part["name"] for part in client.erase_key(stream, "a", dry_run=True, cascade=True)["plan"]] == [stream]
+        assert [part["name"] for part in client.erase_key(stream, "a", dry_run=True)["plan"]] == [stream]
+        assert "plan" not in client.erase_key(stream, "a", dry_run=True, cascade=False)
         with pytest.raises(TypeError, match="str or bytes"):
             client.erase_key(stream, 7)
         for key in ("a", b"c"):

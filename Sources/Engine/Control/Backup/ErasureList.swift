@@ -153,9 +153,23 @@ extension Engine {
     _ revocation: Revocation, of token: Token, on executor: any Executor,
     reply: @escaping CatalogReply<Void>
   ) {
-    // The previous release would take the entry for a corrupt one.
+    list(ListedErasure(revocation, of: token), on: executor, reply: reply)
+  }
+
+  /// Lists the copies that an erasure has left, if there are any. Replies on any thread.
+  package func listCopies(
+    of id: UInt64, in stream: Stream, on executor: any Executor, reply: @escaping CatalogReply<Void>
+  ) {
+    guard let copies = stream.erasures?.copies.stored(of: id) else { return reply(.success(())) }
+    list(ListedErasure(copies: copies, ofErasure: id, in: stream), on: executor, reply: reply)
+  }
+
+  private func list(
+    _ entry: ListedErasure, on executor: any Executor, reply: @escaping CatalogReply<Void>
+  ) {
+    // The previous release would take an entry of these types for a corrupt one.
     guard upgrade?.allowsRollback != true else { return reply(.success(())) }
-    erasureList.record(ListedErasure(revocation, of: token), on: executor, reply: reply)
+    erasureList.record(entry, on: executor, reply: reply)
   }
 
   /// Like `ErasureList.secure`, for the erasures up to `id` in the state of `query`.

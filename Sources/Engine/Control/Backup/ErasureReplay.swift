@@ -19,6 +19,8 @@ protocol ErasureTarget {
   /// Adds a `JournalCleanup` to the subscriptions and connectors of the streams.
   func cleanJournals(of streams: [StoredStream], origin: ErasureOrigin, requestedAt: Timestamp)
     async throws
+  /// Calls `RemainingCopies.adopt`.
+  func add(copies: JSONValue?, of id: UInt64, to stream: StoredStream) async throws
   func revoke(_ revocation: Revocation) async throws
   func list(_ erasures: [ListedErasure]) async throws
 }
@@ -83,6 +85,11 @@ package struct ErasureReplay: Sendable {
     let streams = try Self.streams(for: missing.filter { $0.kind == .stream }, in: target)
     unreached = try await UnreachedCopies(of: streams, listed: missing, in: target)
     for (stream, erasures) in streams { try await apply(erasures, to: stream, target) }
+    for entry in missing where entry.kind == .copies {
+      guard let stream = try target.stream(named: entry.name), stream.createdAt <= entry.requestedAt
+      else { continue }
+      try await target.add(copies: entry.value["copies"], of: entry.id, to: stream)
+    }
     let inStates = Dictionary(grouping: missing.filter { $0.kind != .stream }, by: \.resource)
     // A view waits for the erasures of the views that it reads, so those come first.
     for reader in try target.readers().sorted(by: { $0.document.createdAt < $1.document.createdAt })
@@ -156,11 +163,17 @@ package struct ErasureReplay: Sendable {
       keys.append(erasure.key)
       var pending = StreamErasures.Pending(
         listedID: erasure.id, requestedAt: erasure.requestedAt, keys: erasure.keys, ends: ends)
+      // The readers of a view would otherwise keep the rows whose deletes they had not received before the backup.
+      if stream.view != nil { pending.keptDeletes = ends }
       pending.summary.leavesCopies = !unreached.hashes.isDisjoint(with: erasure.keys.map(\.hash))
       needed.append(pending)
     }
     guard !needed.isEmpty else { return }
     let count = try await target.add(needed, to: stream)
+    for summary in needed.prefix(count).map(\.summary)
+    where summary.leavesCopies && stream.view == nil {
+      try await target.add(copies: nil, of: summary.id, to: stream)
+    }
     hidden[stream.incarnation, default: []] += needed.prefix(count)
     affected.insert(stream.name)
     applied += count

@@ -3,9 +3,9 @@ import NIOCore
 import Wire
 
 /// An erasure with everything that is needed to repeat it in a restored store. It has hashes in place of the keys.
-/// The revocation of a token is listed in the same way, with its name as the only key.
+/// The revocation of a token and the copies that an erasure has left are listed too, with a name as the only key.
 package struct ListedErasure: Sendable {
-  enum Kind: String, Sendable { case stream, table, view, query, token }
+  enum Kind: String, Sendable { case stream, table, view, query, token, copies }
 
   /// Tells a resource from all others with its name, even those of other stores.
   struct Identity: Hashable, Sendable {
@@ -56,7 +56,16 @@ package struct ListedErasure: Sendable {
       .token, Identity(name: token.name, incarnation: 0, createdAt: token.createdAt),
       ErasureSummary(id, keyCount: 1, requestedAt: revocation.time, completedAt: nil, missedBy: []),
       keys: [ErasedKey(Array(token.name.utf8), salt: StreamErasures.salt(of: id))], ends: [],
-      in: nil, successor: revocation.successor)
+      in: nil, details: revocation.successor.map { ["successor": .string($0)] } ?? [:])
+  }
+
+  init(copies: JSONValue, ofErasure id: UInt64, in stream: Stream) {
+    let time = Timestamp(milliseconds: Int64(clamping: id))
+    self.init(
+      .copies, Identity(stream),
+      ErasureSummary(id, keyCount: 1, requestedAt: time, completedAt: nil, missedBy: []),
+      keys: [ErasedKey(Array(stream.name.utf8), salt: StreamErasures.salt(of: id))], ends: [],
+      in: nil, details: ["copies": copies])
   }
 
   var revocation: Revocation? {
@@ -66,7 +75,7 @@ package struct ListedErasure: Sendable {
 
   init(
     _ kind: Kind, _ resource: Identity, _ summary: ErasureSummary, keys: [ErasedKey],
-    ends: [Offset], in stream: Stream?, successor: String? = nil
+    ends: [Offset], in stream: Stream?, details: JSONObject = [:]
   ) {
     (self.kind, self.resource) = (kind, resource)
     (self.stream, restoreID) = (stream.map { Identity($0) }, stream?.restores.latestID)
@@ -85,7 +94,7 @@ package struct ListedErasure: Sendable {
     ]
     resource.store(in: &members, prefix: "")
     if kind != .stream, let stream { Identity(stream).store(in: &members, prefix: "input_") }
-    if let successor { members["successor"] = .string(successor) }
+    for (name, value) in details { members[name] = value }
     let checksum = Self.checksum(of: members)
     members["checksum"] = .string(checksum)
     value = .object(members)

@@ -140,6 +140,14 @@ private struct LiveErasureTarget: ErasureTarget {
     }
   }
 
+  func add(copies: JSONValue?, of id: UInt64, to stream: StoredStream) async throws {
+    let current = try live(stream)
+    let stored: Result<Stream, CatalogError> = await wait { reply in
+      engine.changeCopies(of: current, on: executor, reply: reply) { $0.adopt(copies, of: id) }
+    }
+    _ = try stored.get()
+  }
+
   func revoke(_ revocation: Revocation) async throws {
     try await engine.replay(revocation, on: executor)
   }

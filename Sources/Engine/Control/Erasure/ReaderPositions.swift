@@ -57,6 +57,12 @@ struct ReaderPositions: Sendable {
   }
 }
 
+/// The time from which a replayed erasure waits for its readers, because its request can be days old.
+private final class FirstRelease: Sendable {
+  let time: Timestamp
+  init(_ time: Timestamp) { self.time = time }
+}
+
 extension Engine {
   private static let namedReadersMax = 10
 
@@ -81,11 +87,12 @@ extension Engine {
     typealias Change = (id: UInt64, behind: [String])
     ReaderPositions.collect(of: stream, in: self, on: executor) { [self] positions in
       let now = catalog.time.now
+      let firstRound = attachments.value { FirstRelease(now) }
       let changes = (stream.erasures?.pending ?? []).compactMap { erasure -> Change? in
         guard let ends = erasure.keptDeletes else { return nil }
         let behind = positions.neededBy(cascade: !erasure.origins.isEmpty).readers(before: ends)
           .prefix(Self.namedReadersMax).map { "\($0.resourceKind.rawValue) \($0.name)" }
-        let since = erasure.summary.requestedAt
+        let since = erasure.isReplayed ? firstRound.time : erasure.summary.requestedAt
         let isReleased =
           behind.isEmpty || now - since >= settings.eraseReaderTimeout || since.isFarAhead(of: now)
         return isReleased ? (erasure.summary.id, behind) : nil

@@ -173,6 +173,13 @@ extension RestoredCatalog: ErasureTarget {
     }
   }
 
+  func add(copies: JSONValue?, of id: UInt64, to stream: StoredStream) throws {
+    var changed = try self.stream(named: stream.name) ?? stream
+    changed.erasures = changed.erasures ?? StreamErasures()
+    changed.erasures?.copies.adopt(copies, of: id)
+    store(changed)
+  }
+
   func revoke(_ revocation: Revocation) throws {
     let (name, successor) = (revocation.token, revocation.successor)
     if let record = records(in: StoredToken.bucket).first(where: { $0.key == name }) {

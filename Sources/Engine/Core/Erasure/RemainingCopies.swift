@@ -30,16 +30,37 @@ package struct RemainingCopies: Sendable, Equatable {
   }
 
   /// Sets the copies of an erasure, and of the earlier ones with the same keys, which it has repeated.
-  package mutating func set(_ labels: Set<String>, of id: UInt64, keys: [[UInt8]]?) {
-    let digest = keys.map(OpenCascades.digest)
-    func salted(_ id: UInt64) -> String { digest.map { OpenCascades.salted($0, for: id) } ?? "" }
+  package mutating func set(_ labels: Set<String>, of id: UInt64, keys: [[UInt8]]) {
+    let digest = OpenCascades.digest(of: keys)
+    func salted(_ id: UInt64) -> String { OpenCascades.salted(digest, for: id) }
     for (index, entry) in entries.enumerated()
-    where keys != nil && entry.digest == salted(entry.ids.upperBound) {
+    where entry.digest == salted(entry.ids.upperBound) {
       entries[index].labels = Self.limited(labels)
     }
     if !entries.contains(where: { $0.ids.contains(id) }) {
       entries.append(Entry(ids: id...id, digest: salted(id), labels: Self.limited(labels)))
     }
+    tidy()
+  }
+
+  /// Returns the copies of one erasure, which `adopt` adds to those of a restored stream.
+  package func stored(of id: UInt64) -> JSONValue? {
+    entries.first { $0.ids == id...id }.map(Self.encode)
+  }
+
+  /// - Parameter stored: Nil stands for copies that have no name.
+  package mutating func adopt(_ stored: JSONValue?, of id: UInt64) {
+    var entry = stored.flatMap(Self.decode) ?? Entry(ids: id...id, digest: "", labels: [Self.other])
+    if let index = entries.firstIndex(where: { $0.ids.contains(id) }) {
+      let earlier = entries.remove(at: index)
+      entry = Entry(
+        ids: earlier.ids, digest: "", labels: Self.limited(Set(earlier.labels + entry.labels)))
+    }
+    entries.append(entry)
+    tidy()
+  }
+
+  private mutating func tidy() {
     entries = entries.filter { !$0.labels.isEmpty }.ordered {
       $0.ids.lowerBound < $1.ids.lowerBound
     }
@@ -61,26 +82,26 @@ package struct RemainingCopies: Sendable, Equatable {
   }
 
   func write(into members: inout JSONObject) {
-    guard !isEmpty else { return }
-    members["copies"] = .array(
-      entries.map {
-        [
-          .integer(Int64($0.ids.lowerBound)), .integer(Int64($0.ids.upperBound)),
-          .string($0.digest),
-          .texts($0.labels),
-        ]
-      })
+    if !isEmpty { members["copies"] = .array(entries.map(Self.encode)) }
+  }
+
+  private static func encode(_ entry: Entry) -> JSONValue {
+    [
+      .integer(Int64(entry.ids.lowerBound)), .integer(Int64(entry.ids.upperBound)),
+      .string(entry.digest), .texts(entry.labels),
+    ]
+  }
+
+  private static func decode(_ stored: JSONValue) -> Entry? {
+    guard let first = stored[0]?.asInteger, let last = stored[1]?.asInteger, 0 <= first,
+      first <= last, let digest = stored[2]?.asString, let labels = stored[3]?.asTexts
+    else { return nil }
+    return Entry(ids: UInt64(first)...UInt64(last), digest: digest, labels: labels)
   }
 }
 
 extension RemainingCopies {
   init(in reader: StoredFields) throws(CatalogLoadError) {
-    guard reader["copies"] != nil else { return }
-    entries = try reader.array("copies") { stored in
-      guard let first = stored[0]?.asInteger, let last = stored[1]?.asInteger, 0 <= first,
-        first <= last, let digest = stored[2]?.asString, let labels = stored[3]?.asTexts
-      else { return nil }
-      return Entry(ids: UInt64(first)...UInt64(last), digest: digest, labels: labels)
-    }
+    if reader["copies"] != nil { entries = try reader.array("copies", Self.decode) }
   }
 }

@@ -281,9 +281,6 @@ extension StreamErasures {
       else { return index }
       if pending.isEmpty { scrubbed = added.ends.map { _ in 0 } }
       pending.append(added)
-      if added.summary.leavesCopies {
-        copies.set([RemainingCopies.other], of: added.summary.id, keys: nil)
-      }
     }
     return erasures.count
   }

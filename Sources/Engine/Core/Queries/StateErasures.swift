@@ -63,11 +63,6 @@ package struct StateErasures: Sendable, Equatable {
 
   package init() {}
 
-  /// Whether the next erasure waits for a view that cannot apply its own.
-  package var isInputStuck: Bool {
-    historyStatement == nil && pending.contains(where: \.awaitsInput)
-  }
-
   /// Whether the erasure is complete, and too old for `recent`.
   package func hasForgotten(_ id: UInt64) -> Bool {
     recent.count == Self.recentMax && id < recent[0].id

@@ -10,11 +10,15 @@ enum IncompleteErasures {
     let current =
       request.engine.catalog.stream(named: stream.name, incarnation: stream.incarnation) ?? stream
     guard !copies.isEmpty || current.erasures?.copies.isEmpty == false else { return current }
-    return try await request.change(.stream) { reply in
+    let changed = try await request.change(.stream) { reply in
       request.engine.changeCopies(of: stream, on: request.executor, reply: reply) {
         $0.set(copies, of: id, keys: keys)
       }
     }
+    try await request.change(.stream) {
+      request.engine.listCopies(of: id, in: changed, on: request.executor, reply: $0)
+    }
+    return changed
   }
 
   /// Adds `copies` to the document of an erasure, which is then `incomplete` instead of `done`.

@@ -211,7 +211,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
     guard let data = unchanged.complete(record.data, routes[index], at: index) else {
       let message =
         "An update of \(record.stream) was left out, because it omits unchanged columns and the "
-        + "table lacks the previous row."
+        + "table lacks the previous row. If that row was erased, dismiss this instead of a reset."
       notes.differences.note(CopyDifference(.sourceGap, message, at: services.clock.now))
       return
     }

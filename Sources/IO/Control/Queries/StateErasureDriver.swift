@@ -160,7 +160,7 @@ final class StateErasureDriver {
       return true
     }
     // The rows are withheld, so the changes must not show them either.
-    guard isStuck || entry.awaitsInput && upstream?.historyStatement == nil,
+    guard isStuck || engine.hasStuckInput(view),
       hiddenThrough < entry.id, engine.upgrade?.allowsRollback != true,
       let stream = engine.output(of: view)
     else { return false }
@@ -179,7 +179,11 @@ final class StateErasureDriver {
   private func eraseChanges(
     of entry: StateErasures.Entry, in view: ContinuousQuery, _ queries: Queries
   ) {
-    guard !entry.isCorrection, entry.id != replacingID,
+    // A restore can have hidden all earlier changes, which the current rows must then replace.
+    let isHidden = queries.engine.output(of: view)?.erasures?.pending.contains {
+      $0.isReplayed && $0.keys[0].isEveryKey
+    }
+    guard !entry.isCorrection, entry.id != replacingID, entry.listedID == nil || isHidden != true,
       view.spec.erasures.historyStatement == view.statementNumber
     else { return replaceChanges(for: entry, in: view, queries) }
     guard entry.input != nil else {

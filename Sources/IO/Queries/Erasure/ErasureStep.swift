@@ -195,6 +195,17 @@ extension ContinuousQuery {
   }
 }
 
+extension Engine {
+  /// Whether an erasure in `view` waits for another view that cannot apply its own.
+  package func hasStuckInput(_ view: ContinuousQuery) -> Bool {
+    guard view.spec.erasures.pending.contains(where: \.awaitsInput) else { return false }
+    return view.spec.inputs.compactMap { stream(of: $0.stream)?.view }.contains {
+      $0.spec.erasures.historyStatement == nil && $0.spec.erasures.obstacle != nil
+        || hasStuckInput($0)
+    }
+  }
+}
+
 extension Queries {
   /// Returns the latest revision of `query`, or nil if it was deleted.
   package func current(_ query: ContinuousQuery) -> ContinuousQuery? {

@@ -62,6 +62,8 @@ extension StatementRewriter {
     let arguments = call.children
     guard let first = arguments.first else { return }
     switch call.name {
+    case "like" where connection.isTicket, "glob" where connection.isTicket:
+      escapeValues(inPattern: first, isGlob: call.name == "glob")
     case "json_extract": rewriteLookup(call)
     case "json_type", "json_array_length": watchPath(in: arguments)
     case "array_contains" where arguments.count > 1:
@@ -75,6 +77,7 @@ extension StatementRewriter {
       rewriteDecimalSum(call)
     case "min", "max":
       expect(.ordered, of: names.origin(of: first))
+      if connection.isTicket { matchTypes(ofExtreme: arguments) }
       // The collation must not spread to the expressions that use the result.
       if collate(first) { edits.wrap(call.range, "(", ") COLLATE BINARY", isInnermost: true) }
     case "nullif" where arguments.count == 2 && isTimeEquality(first, arguments[1]):

@@ -187,7 +187,7 @@ package final class StatementRewriter {
       let cases = stride(from: 1, to: children.count - 1, by: 2).map { children[$0] }
       compare(children[0], with: cases, isOrdered: false)
     case .infix where connection.isTicket && ["like", "glob"].contains(expression.name):
-      escapeValues(in: children[1], isGlob: expression.name == "glob")
+      escapeValues(inPattern: children[1], isGlob: expression.name == "glob")
     case .infix where expression.isComparison: rewriteComparison(expression)
     case .infix where isExactOperation(expression): rewriteExactOperation(expression)
     case .infix: rewriteOperation(expression)

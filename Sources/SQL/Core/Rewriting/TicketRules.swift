@@ -5,11 +5,13 @@ import Wire
 extension StatementRewriter {
   /// Bounds the growth of nested comparisons, each of which repeats its subject.
   private static let repeatedBytesMax = 8192
+  private static let textKeepingFunctions = StatementOutline.words(
+    "coalesce concat concat_ws format ifnull lower printf upper")
 
   /// Gives each value the type that the subject has in the current row.
   func matchTypes(of values: [Expression], to subject: Expression, isOrdered: Bool) {
     let (kind, text) = (kinds[subject], edits.render(subject.range))
-    // An empty blob has no order, so the comparison of such a subject fails.
+    // An empty blob has no order, so the comparison of such a subject is never true.
     let copy = isRepeatable(subject) && text.utf8.count <= Self.repeatedBytesMax ? text : "x''"
     for value in values {
       let isSame = kind.isText && kinds[value].isText || kind.isNumeric && kinds[value].isNumeric
@@ -19,20 +21,33 @@ extension StatementRewriter {
     }
   }
 
-  /// Makes each part of a composed pattern match only itself, unless it is written as plain text. A parameter that is
-  /// the whole pattern keeps its wildcards.
-  func escapeValues(in pattern: Expression, isGlob: Bool) {
-    let inner = pattern.withoutParentheses
-    guard
-      inner.kind == .infix && inner.name == "||" || inner.kind == .call && inner.name == "concat"
-    else { return }
-    for part in inner.children where part.kind != .literal {
-      if part.kind == .infix, part.name == "||" {
-        escapeValues(in: part, isGlob: isGlob)
-      } else {
-        wrap(part, in: TicketFunctions.literal, isGlob ? "1" : "0")
-      }
+  /// Lets the scalar `min` and `max` compare values of one type.
+  func matchTypes(ofExtreme arguments: [Expression]) {
+    let subject =
+      arguments.first { !isConstant($0) } ?? arguments.first { kinds[$0].isNumeric } ?? arguments[0]
+    matchTypes(of: arguments.filter { $0 !== subject }, to: subject, isOrdered: true)
+  }
+
+  /// Leaves only the wildcards that the pattern has as plain text, unless it is one parameter or field as a whole.
+  func escapeValues(inPattern pattern: Expression, isGlob: Bool) {
+    var whole = pattern.withoutParentheses
+    while whole.kind == .call, ["lower", "upper"].contains(whole.name) {
+      whole = whole.children[0].withoutParentheses
     }
+    let isField = whole.kind == .column && names.origin(of: whole).expression == nil
+    guard !isField, ![.literal, .parameter].contains(whole.kind) else { return }
+    escapeValues(in: pattern, isGlob: isGlob)
+  }
+
+  /// `FilterText` encloses the value of a parameter in parentheses.
+  private func escapeValues(in part: Expression, isGlob: Bool) {
+    guard part.kind != .literal else { return }
+    let inner = part.withoutParentheses
+    let keepsText =
+      inner.kind == .cast || inner.kind == .infix && inner.name == "||"
+      || inner.kind == .call && Self.textKeepingFunctions.contains(inner.name)
+    guard keepsText else { return wrap(part, in: TicketFunctions.literal, isGlob ? "1" : "0") }
+    for child in inner.children { escapeValues(in: child, isGlob: isGlob) }
   }
 }
 
@@ -46,7 +61,8 @@ enum TicketFunctions {
   static func convert(_ call: FunctionCall) throws(SQLError) {
     let isOrdered = sqlite3_value_int(call.arguments[2]) != 0
     switch (call[0], call[1]) {
-    case (.null, _), (_, .null), (.text, .text): return call.finishWithFirstArgument()
+    case (.null, _), (_, .null), (.text, .text), (.json, .json):
+      return call.finishWithFirstArgument()
     case (.text(let text), .integer), (.text(let text), .real):
       // Only the plain spelling is equal, because "007" and "7" can be the IDs of two users.
       if let integer = Int64(text.string), isOrdered || String(integer) == text.string {
@@ -61,8 +77,8 @@ enum TicketFunctions {
     case (let value, let subject):
       if value.number != nil, subject.number != nil { return call.finishWithFirstArgument() }
     }
-    guard !isOrdered else { throw mismatch }
-    call.finishWithFirstArgument()
+    // The result NULL makes neither = nor <> true.
+    if isOrdered { throw mismatch }
   }
 
   private static let mismatch = SQLError(

@@ -35,7 +35,7 @@ extension SQLText {
     case (_, "describe") where index == 0:
       return "Streams have no schema. To see a stream's fields, use SELECT * FROM stream LIMIT 10."
     case ("&", "&"): return "Use AND instead of &&."
-    case (_, "ilike"): return "Use LIKE, which ignores the case of ASCII letters."
+    case (_, "ilike"): return "Use lower(text) LIKE lower(pattern)."
     case (_, "~"), (_, "rlike"), (_, "similar"): return "Use text REGEXP pattern."
     case (_, "^"): return "Use pow(x, y)."
     case (_, ":"): return "Convert with CAST(x AS TYPE)."

@@ -527,23 +527,22 @@ class AsyncClient:
         return await self.call("GET", f"/v1/streams/{name(stream)}/tier")
 
     async def erase_key(
-        self, stream: str, key: str | bytes, *, dry_run: bool = False, cascade: bool = False
+        self, stream: str, key: str | bytes, *, dry_run: bool = False, cascade: bool = True
     ) -> dict[str, Any]:
         """Permanently erases the existing records with this key. A dry run only counts them.
 
-        With `cascade`, the key is also erased from the resources that it has reached, which `plan` in the result lists.
+        Unless `cascade` is false, the key is also erased from the resources that it has reached, which `plan` lists.
         `copies` in the result lists the places that may still hold the data. Pass `result["erasure"]["id"]` to
         `get_erasure` to see when the bytes are removed.
         """
         if not isinstance(key, (str, bytes)):
             raise TypeError(f"key must be a str or bytes, not {type(key).__name__}")
         body: dict[str, Any] = {"key": key} if isinstance(key, str) else {"key_base64": base64.b64encode(key).decode()}
-        if cascade:
-            body["cascade"] = True
+        body["cascade"] = cascade
         return await self.call("POST", f"/v1/streams/{name(stream)}:erase{'?dry_run=true' if dry_run else ''}", body)
 
     async def get_erasure(self, stream: str, erasure: str) -> dict[str, Any]:
-        """Returns an erasure. Its `state` is "done" once the bytes are removed."""
+        """Returns an erasure. Once the bytes are removed, its `state` is "done", or "incomplete" if `copies` remain."""
         return await self.call("GET", f"/v1/streams/{name(stream)}/erasures/{name(erasure)}")
 
     def list_streams(self, prefix: str = "") -> AsyncIterator[dict[str, Any]]:
