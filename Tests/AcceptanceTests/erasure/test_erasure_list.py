@@ -23,7 +23,7 @@ from support.buckets import s3_error
 from support.data_files import data, tool
 from support.erased_stream import AT_ONCE, ErasedStream, wait_blocked, wait_done
 from support.polling import until
-from support.query_api import append, create
+from support.query_api import append, change, create, rows
 from support.server import drawn_seed
 
 SEED = drawn_seed()
@@ -158,6 +158,45 @@ def test_a_restore_removes_the_bytes_of_a_deleted_stream_and_names_the_readers(f
     stream.check()
     stream.wait_done(erasure)
     assert not stream.traces()
+
+
+def restored(fresh, server, archive):
+    exported, target = export(server, archive.with_suffix(".json")), fresh(*AT_ONCE)
+    succeed("restore", archive, "--data", data(target), "--erasure-list", exported)
+    return target.start()
+
+
+def test_a_repeated_erasure_still_lists_its_copies(fresh, tmp_path):
+    server, archive = fresh(*AT_ONCE).start(), tmp_path / "backup.tar"
+    server.create("s")
+    add(server, "forgotten", "kept")
+    create(server, "views", "totals", "SELECT k, count(*) AS n FROM s GROUP BY k")
+    assert len(rows(server, "totals")) == 2
+    take(server, archive)
+    erasure = server.request("POST", "/v1/streams/s:erase", {"key": "forgotten"}).json["erasure"]
+    target, path = restored(fresh, server, archive), f"/v1/streams/s/erasures/{erasure['id']}"
+    until(lambda: target.get(path).json["state"] != "removing")
+    document = target.get(path).json
+    assert (document["state"], document["copies"]) == ("incomplete", [{"type": "view", "name": "totals"}])
+
+
+def test_a_repeated_erasure_keeps_the_deletes_that_a_reader_of_a_view_needs(fresh, tmp_path):
+    server, archive = fresh(*AT_ONCE).start(), tmp_path / "backup.tar"
+    server.create("people", {"table": True})
+    change(server, "people", [(key, {"name": key.upper()}) for key in ("ada", "bob", "cy")])
+    create(server, "views", "names", "SELECT name, count(*) AS n FROM people GROUP BY name")
+    assert len(rows(server, "names")) == 3
+    assert server.request("PUT", "/v1/subscriptions/mirror", {"stream": "names"}).status == 201
+    change(server, "people", [("bob", None)])
+    assert len(rows(server, "names")) == 2
+    take(server, archive)
+    assert server.request("POST", "/v1/streams/people:erase", {"key": "ada"}).status == 200
+    for running in (server, restored(fresh, server, archive)):
+        assert list(rows(running, "names")) == ["CY"]
+        assert ("BOB", None) in [(record["key"], record["value"]) for record in running.read_all("names")]
+        erasure = running.get("/v1/streams/names/erasures").json["items"][0]["id"]
+        behind = running.get(f"/v1/streams/names/erasures/{erasure}").json["readers_behind"]
+        assert behind == [{"type": "subscription", "name": "mirror"}]
 
 
 def test_a_corrupt_or_foreign_list_changes_nothing(fresh, tmp_path):

@@ -275,3 +275,18 @@ def test_the_command_line_filters_rows_and_creates_tickets(admin, tmp_path):
     url = cli.run("tickets", "create", "--view", "orders", *flags).output.strip()
     page = admin.target.get(url.removeprefix(admin.target.url)).json
     assert {item["value"]["customer"] for item in page["items"]} == {1}
+
+
+def test_a_function_around_a_parameter_does_not_widen_a_ticket(admin):
+    paths = ("kim/f", "k_m/f", "kam/f")
+    change(admin, "orders", [(path, {"path": path, "level": level}) for level, path in enumerate(paths, 1)])
+
+    def visible(condition, value):
+        return [item["key"] for item in admin.target.get(admin.ticket("orders/rows", condition, p=value)).json["items"]]
+
+    assert len(keys(admin, "orders")) == 3
+    for pattern in ("lower(:p || '/%')", "CAST(:p || '/%' AS TEXT)", "concat_ws('/', :p, '%')", "printf('%s/%%', :p)"):
+        assert [visible(f"path LIKE {pattern}", value) for value in ("k_m", "%")] == [["k_m/f"], []], pattern
+    assert visible("level <= min(:p, 5)", 1) == ["kim/f"]
+    assert set(visible("level <= min(:p, 5)", "1")) <= {"kim/f"}
+    assert (len(visible("level <> :p", 1)), visible("level <> :p", "x")) == (2, [])
