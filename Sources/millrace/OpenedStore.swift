@@ -49,6 +49,11 @@ struct OpenedStore {
     } catch {
       throw StartFailure(error, data: data)
     }
+    guard !RestoredDirectory.isUnfinished(data) else {
+      throw StartFailure(
+        reason: "the restore to \(data) was interrupted, so it can still have erased records",
+        hint: "Run `millrace restore` again with the same arguments.")
+    }
     let reserve = DiskReserve(on: disk)
     let (meta, migrations, catalog) = try Self.openCatalog(
       in: data, reserve, on: makeThread("catalog"))

@@ -40,10 +40,13 @@ package struct BackupRestorer {
     self.directory = try RestoredDirectory(directory)
   }
 
-  /// On return, the directory is complete and durable. After an error, the extracted files are removed.
+  /// On return, the files are durable, and await `RestoredDirectory.finish`. After an error, they are removed.
   package mutating func run() throws(RestoreFailure) {
     let directory = directory
-    try directory.fill { try unpack() }
+    try directory.fill {
+      try directory.disk.open(RestoredDirectory.unpackedMarker, create: true).close()
+      return try unpack()
+    }
   }
 
   /// Extracts all files except the manifest, which it returns so that it can be written last.

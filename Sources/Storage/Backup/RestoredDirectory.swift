@@ -1,10 +1,13 @@
 // Fills an empty data directory, either completely or not at all.
+import Glibc
 import NIOCore
 import Wire
 
 package struct RestoredDirectory {
   /// Marks an incomplete restore, which the next attempt may overwrite.
   private static let incompleteMarker = "\(LaneFiles.root)/restoring"
+  /// Marks an unpacked archive that can still have erased records and revoked tokens. It may be overwritten too.
+  static let unpackedMarker = "restore-unfinished"
   /// A directory that contains only these entries counts as empty.
   private static let ignored = ["lock", "lost+found"]
 
@@ -38,7 +41,9 @@ package struct RestoredDirectory {
     do {
       let found = try disk.list("").filter { !Self.ignored.contains($0) }
       let isUnfinished = try disk.exists(Self.incompleteMarker) && !disk.exists(StoreManifest.path)
-      guard found.isEmpty || isUnfinished else { throw RestoreFailure.notEmpty }
+      guard found.isEmpty || isUnfinished || found.contains(Self.unpackedMarker) else {
+        throw RestoreFailure.notEmpty
+      }
       try clear()
       do {
         try disk.createDirectory(LaneFiles.root)
@@ -64,10 +69,20 @@ package struct RestoredDirectory {
     }
   }
 
+  /// Lets a server use an unpacked archive. Call it once the erasure lists have been applied.
+  package func finish() throws(DiskError) {
+    try disk.remove(Self.unpackedMarker)
+    try disk.syncDirectory("")
+  }
+
+  package static func isUnfinished(_ path: String) -> Bool {
+    access("\(path)/\(unpackedMarker)", F_OK) == 0
+  }
+
   package func clear() throws(DiskError) {
     // Remove the lanes last, because without them a server would treat the remains as a new directory.
     let names = try disk.list("").filter { !Self.ignored.contains($0) && $0 != LaneFiles.root }
-    for name in names + [LaneFiles.root] { try disk.remove(name) }
+    for name in [StoreManifest.path] + names + [LaneFiles.root] { try disk.remove(name) }
   }
 
   private func write(_ content: ByteBuffer, to path: String) throws(DiskError) {

@@ -111,7 +111,9 @@ extension RestoreCommand {
     -> ErasureReport
   {
     do {
-      return try await lists.apply(to: directory, isForCluster: isForCluster)
+      let report = try await lists.apply(to: directory, isForCluster: isForCluster)
+      try RestoredDirectory(directory).finish()
+      return report
     } catch {
       let isEmpty = (try? RestoredDirectory(directory).clear()) != nil
       throw failure("\(error)\n" + (isEmpty ? "Nothing was restored." : "Delete \(directory)."))

@@ -17,6 +17,10 @@ struct MigrationJob {
   init(
     _ directory: String, to target: MigrationTarget, archive: String = ""
   ) async throws(MigrationFailure) {
+    guard !RestoredDirectory.isUnfinished(directory) else {
+      throw MigrationFailure(
+        "the restore to \(directory) was interrupted", "Run `millrace restore` again.")
+    }
     let configuration = target.configuration
     location = target.location
     replicas = configuration.cluster.storeReplicas

@@ -98,6 +98,43 @@ def test_a_failed_view_and_its_readers_withhold_their_rows_until_it_is_repaired(
     check_served_again(shop, ["report", "reader"])
 
 
+def test_erasing_the_row_that_failed_a_view_repairs_it(fresh):
+    server = fresh(*AT_ONCE).start()
+    server.create("users", {"table": True})
+    change(server, "users", [(key, {"n": 1}) for key in ("ann", "bob", "cy")])
+    create(server, "views", "report", "SELECT count(*) AS users, max(abs(n)) AS n FROM users", refresh="1s")
+    assert rows(server, "report")
+    change(server, "users", [("bob", {"n": OVERFLOW})])
+    wait_for(server, "/v1/views/report", lambda view: view["state"] == "failed")
+    for key in ("ann", "bob"):
+        assert server.request("POST", "/v1/streams/users:erase", {"key": key}).status in (200, 503)
+    assert server.request("POST", "/v1/views/report:resume").status == 200
+    until(lambda: server.get("/v1/views/report/rows").status == 200)
+    until(lambda: list(rows(server, "report").values()) == [{"users": 1, "n": 1}])
+
+
+@pytest.mark.parametrize("has_idle_mirror", [False, True])
+def test_many_erasures_are_removed_early_or_rejected_whole(fresh, has_idle_mirror):
+    server = fresh().start()
+    server.create("users", {"table": True})
+    change(server, "users", [(f"{batch}-0", {"n": batch}) for batch in range(8)])
+    create(server, "views", "copy", "SELECT _key, n FROM users")
+    create(server, "views", "total", "SELECT count(*) AS users FROM users")
+    if has_idle_mirror:
+        assert server.request("PUT", "/v1/subscriptions/idle", {"stream": "copy"}).status == 201
+
+    def erase(batch):
+        response = server.request("POST", "/v1/streams/users:erase", {"keys": [f"{batch}-{n}" for n in range(1000)]})
+        assert response.status == 200 or "Nothing was erased" in response.json["detail"], response
+        return response.status == 200
+
+    for batch in range(7):
+        assert list(rows(server, "total").values()) == [{"users": len(rows(server, "users"))}]
+        assert len(rows(server, "copy")) == len(rows(server, "users"))
+        until(lambda batch=batch: erase(batch) or has_idle_mirror, interval=0.2)
+    assert (len(rows(server, "users")) > 1) == has_idle_mirror
+
+
 def test_a_paused_view_applies_an_erasure_or_withholds_its_rows_until_it_is_resumed(fresh):
     server = fresh(*AT_ONCE).start()
     shop = Shop(server, random.Random(drawn_seed()), [])

@@ -4,6 +4,7 @@ import copy
 import json
 import random
 import shutil
+import subprocess
 import time
 
 import pytest
@@ -153,7 +154,7 @@ def test_a_restore_removes_the_bytes_of_a_deleted_stream_and_names_the_readers(f
     assert "ada@" not in exported.read_text() and exported.stat().st_mode & 0o077 == 0
     stream.server = fresh(*AT_ONCE)
     output = succeed("restore", archive, "--data", data(stream.server), "--erasure-list", exported)
-    assert "Applied 1 later erasure from" in output and "view counts" in output and "--cascade" in output
+    assert "Applied 1 later erasure from" in output and "view counts" in output and "streams erase" in output
     stream.server.start()
     stream.check()
     stream.wait_done(erasure)
@@ -197,6 +198,21 @@ def test_a_repeated_erasure_keeps_the_deletes_that_a_reader_of_a_view_needs(fres
         erasure = running.get("/v1/streams/names/erasures").json["items"][0]["id"]
         behind = running.get(f"/v1/streams/names/erasures/{erasure}").json["readers_behind"]
         assert behind == [{"type": "subscription", "name": "mirror"}]
+
+
+def test_a_server_refuses_a_restore_that_was_killed_before_it_applied_the_list(fresh, tmp_path):
+    archive, target = tmp_path / "backup.tar", fresh()
+    server = backed_up(fresh().start(), archive)
+    erase(server, "s", "forgotten")
+    arguments = ["restore", archive, "--data", data(target), "--erasure-list", export(server, tmp_path / "list.json")]
+    with subprocess.Popen([target.command()[0], *arguments]) as process:
+        until(lambda: (data(target) / "millrace.store").exists(), interval=0)
+        process.kill()
+    if (data(target) / "restore-unfinished").exists():
+        refused = subprocess.run(target.command(), capture_output=True, text=True, timeout=60)
+        assert refused.returncode == 1 and "was interrupted" in refused.stderr, refused
+        succeed(*arguments)
+    assert keys_of(target.start()) == ["kept"]
 
 
 def test_a_corrupt_or_foreign_list_changes_nothing(fresh, tmp_path):

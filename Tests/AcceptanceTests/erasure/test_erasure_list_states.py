@@ -84,7 +84,7 @@ def test_a_cascade_is_repeated_and_later_records_of_its_key_are_kept(fresh, tmp_
         expected["ada"] = {"n": 1, "tag": "a"}
 
     server, output = restored(fresh, server, tmp_path, is_at_once, before_apply=append_again)
-    assert "--cascade" not in output and stored_rows(server, "latest") == expected
+    assert "streams erase" not in output and stored_rows(server, "latest") == expected
     wait_until_gone(server, b"secret-tag")
 
 

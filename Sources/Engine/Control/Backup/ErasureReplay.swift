@@ -20,7 +20,7 @@ protocol ErasureTarget {
   func cleanJournals(of streams: [StoredStream], origin: ErasureOrigin, requestedAt: Timestamp)
     async throws
   /// Calls `RemainingCopies.adopt`.
-  func add(copies: JSONValue?, of id: UInt64, to stream: StoredStream) async throws
+  func add(copies: [(id: UInt64, stored: JSONValue?)], to stream: StoredStream) async throws
   func revoke(_ revocation: Revocation) async throws
   func list(_ erasures: [ListedErasure]) async throws
 }
@@ -85,10 +85,10 @@ package struct ErasureReplay: Sendable {
     let streams = try Self.streams(for: missing.filter { $0.kind == .stream }, in: target)
     unreached = try await UnreachedCopies(of: streams, listed: missing, in: target)
     for (stream, erasures) in streams { try await apply(erasures, to: stream, target) }
-    for entry in missing where entry.kind == .copies {
-      guard let stream = try target.stream(named: entry.name), stream.createdAt <= entry.requestedAt
-      else { continue }
-      try await target.add(copies: entry.value["copies"], of: entry.id, to: stream)
+    for (name, entries) in Dictionary(grouping: missing.filter { $0.kind == .copies }, by: \.name) {
+      guard let stream = try target.stream(named: name) else { continue }
+      let own = entries.filter { stream.createdAt <= $0.requestedAt }
+      try await target.add(copies: own.map { ($0.id, $0.value["copies"]) }, to: stream)
     }
     let inStates = Dictionary(grouping: missing.filter { $0.kind != .stream }, by: \.resource)
     // A view waits for the erasures of the views that it reads, so those come first.
@@ -170,9 +170,9 @@ package struct ErasureReplay: Sendable {
     }
     guard !needed.isEmpty else { return }
     let count = try await target.add(needed, to: stream)
-    for summary in needed.prefix(count).map(\.summary)
-    where summary.leavesCopies && stream.view == nil {
-      try await target.add(copies: nil, of: summary.id, to: stream)
+    let leaving = needed.prefix(count).map(\.summary).filter(\.leavesCopies)
+    if !leaving.isEmpty, stream.view == nil {
+      try await target.add(copies: leaving.map { ($0.id, nil) }, to: stream)
     }
     hidden[stream.incarnation, default: []] += needed.prefix(count)
     affected.insert(stream.name)
@@ -287,7 +287,7 @@ package struct ErasureReplay: Sendable {
         """
         Erased keys can still be in the state of these resources, which can also serve them: \
         \(untouched.sorted().joined(separator: ", ")). Repeat the erasures of their input streams \
-        with `millrace streams erase --cascade`, and those of single rows.
+        with `millrace streams erase`, and those of single rows.
         """)
     }
     for (kind, names) in [
@@ -296,7 +296,7 @@ package struct ErasureReplay: Sendable {
       warnings.append(
         """
         Erased keys can still be in these \(kind): \(names.sorted().joined(separator: ", ")). \
-        Erase the keys there with `millrace streams erase --cascade`.
+        Erase the keys there with `millrace streams erase`.
         """)
     }
     if !retracting.isEmpty {

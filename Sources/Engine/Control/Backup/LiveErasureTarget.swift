@@ -140,10 +140,12 @@ private struct LiveErasureTarget: ErasureTarget {
     }
   }
 
-  func add(copies: JSONValue?, of id: UInt64, to stream: StoredStream) async throws {
+  func add(copies: [(id: UInt64, stored: JSONValue?)], to stream: StoredStream) async throws {
     let current = try live(stream)
     let stored: Result<Stream, CatalogError> = await wait { reply in
-      engine.changeCopies(of: current, on: executor, reply: reply) { $0.adopt(copies, of: id) }
+      engine.changeCopies(of: current, on: executor, reply: reply) {
+        for (id, stored) in copies { $0.adopt(stored, of: id) }
+      }
     }
     _ = try stored.get()
   }

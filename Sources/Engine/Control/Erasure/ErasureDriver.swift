@@ -151,13 +151,18 @@ final class ErasureDriver {
   /// Returns the time until the first erasure after the current batch is due, or nil if there is none.
   private func timeUntilBatch(of task: StreamTask) -> Duration? {
     guard let engine,
-      let erasures = engine.catalog.stream(named: task.name, incarnation: task.incarnation)?
-        .erasures,
-      let oldest = erasures.pending.first(where: { $0.summary.id > task.target })?.summary
+      let stream = engine.catalog.stream(named: task.name, incarnation: task.incarnation),
+      let oldest = stream.erasures?.pending.first(where: { $0.summary.id > task.target })?.summary
     else { return nil }
     let now = engine.catalog.time.now
     // A clock that has stepped back must not delay the removal.
     if oldest.requestedAt.isFarAhead(of: now) { return .zero }
+    // The erasures in a view finish only after those in its stream.
+    if stream.view?.spec.erasures.isCrowded == true,
+      task.target <= stream.erasures?.completedThrough ?? 0
+    {
+      return .zero
+    }
     return max(.zero, engine.settings.eraseInterval - (now - oldest.requestedAt))
   }
 

@@ -35,11 +35,15 @@ struct ReaderPositions: Sendable {
   }
 
   /// A cascade retracts the key from the views of its streams, so they need no delete record. That is not certain for
-  /// the readers of a view.
+  /// the readers of a view, or for a view that is stuck at an earlier erasure, which the delete record may repair.
   func neededBy(cascade isInCascade: Bool) -> ReaderPositions {
     guard isInCascade, stream.view == nil else { return self }
-    return ReaderPositions(
-      stream: stream, readers: readers.filter { $0.reader.resourceKind != .view })
+    let needing = readers.filter { reader, _ in
+      guard reader.resourceKind == .view, let view = reader as? ContinuousQuery else { return true }
+      let erasures = view.spec.erasures
+      return erasures.obstacle != nil && erasures.pending.contains { $0.retraction == nil }
+    }
+    return ReaderPositions(stream: stream, readers: needing)
   }
 
   /// Replies with a value for `StreamErasures.Pending.keptDeletes`. Records that cannot be read may be deletes.

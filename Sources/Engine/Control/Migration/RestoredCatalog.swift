@@ -173,10 +173,10 @@ extension RestoredCatalog: ErasureTarget {
     }
   }
 
-  func add(copies: JSONValue?, of id: UInt64, to stream: StoredStream) throws {
+  func add(copies: [(id: UInt64, stored: JSONValue?)], to stream: StoredStream) throws {
     var changed = try self.stream(named: stream.name) ?? stream
     changed.erasures = changed.erasures ?? StreamErasures()
-    changed.erasures?.copies.adopt(copies, of: id)
+    for (id, stored) in copies { changed.erasures?.copies.adopt(stored, of: id) }
     store(changed)
   }
 

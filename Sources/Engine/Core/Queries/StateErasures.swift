@@ -43,9 +43,10 @@ package struct StateErasures: Sendable, Equatable {
     package var isApplied: Bool { streamErasure != nil }
   }
 
-  private static let pendingMax = 1000
   /// With the erasures of a view's or table's stream, the entry stays below the default message size limit of NATS.
   private static let storedBytesMax = 256 << 10
+  /// Beyond the limit, for concurrent cascades that have passed `checkRoom` and have already changed their streams.
+  private static let cascadeReserveBytes = 64 << 10
   private static let recentMax = 32
   private static let digestBytes = 32
 
@@ -98,21 +99,35 @@ package struct StateErasures: Sendable, Equatable {
           awaitsInput: keys == [ErasedKey.everyKey]))
     }
     update(id) { if let origin, !$0.origins.contains(origin) { $0.origins.append(origin) } }
-    // The progress that is stored later needs up to 100 bytes for each erasure.
-    guard pending.count <= Self.pendingMax,
-      value.text().utf8.count + 100 * pending.count <= Self.storedBytesMax
-    else {
+    let reserve = origin == nil ? 0 : Self.cascadeReserveBytes
+    guard storedBytes <= Self.storedBytesMax + reserve else {
       throw .limit(
         "Too many erasures are unfinished in the state of this table, view or query. The limit is "
-          + "\(Self.storedBytesMax >> 10) KiB, which is about 4,000 keys or 700 requests. Retry "
-          + "when some are done. Several keys in one request need less space.")
+          + "\(Self.storedBytesMax >> 10) KiB, which is about 4,000 keys or 700 requests. Their "
+          + "status says what they wait for. Retry when some are done. Several keys in one request "
+          + "need less space.")
     }
     return id
   }
 
+  /// - Throws: `.limit` if a cascade with these keys must not begin.
+  package func checkRoom(for keys: [[UInt8]], ends: [Offset], now: Timestamp) throws(CatalogError) {
+    var trial = self
+    _ = try trial.add(keys, input: 0, ends: ends, origin: nil, now: now)
+  }
+
+  /// Whether the removal must start before `--erase-interval` has passed, so that the limit is not reached.
+  package var isCrowded: Bool {
+    pending.reduce(0) { $0 + 350 + 55 * $1.keys.count + 10 * $1.ends.count } > Self.storedBytesMax
+      / 2
+  }
+
+  /// The progress that is stored later needs up to 100 bytes for each erasure.
+  private var storedBytes: Int { value.text().utf8.count + 100 * pending.count }
+
   /// Like `StreamErasures.adopt`.
   package mutating func adopt(_ erasures: [Entry], isCluster: Bool) -> Int {
-    var bytes = value.text().utf8.count + 100 * pending.count
+    var bytes = storedBytes
     let earlier = Dictionary(grouping: pending, by: \.listedID)
     for (index, erasure) in erasures.enumerated() {
       let isPending = earlier[erasure.listedID]?.contains {

@@ -29,6 +29,7 @@ struct CascadeRun {
       run.origin = ErasureOrigin(stream: root.incarnation, id: id)
     }
     try run.checkDeletes(in: plan.steps[0])
+    for step in plan.steps { try run.checkStates(in: step) }
     for step in plan.steps { try await run.perform(step) }
     for step in plan.steps where step.isInCycle { _ = try await run.erase(in: step.stream) }
     await run.askNodes(.forgetRejections(plan.steps.map(\.stream.name)))
@@ -62,6 +63,24 @@ struct CascadeRun {
         keys, ends: ends, now: engine.catalog.time.now, keptDeletes: ends, origin: origin)
     } catch {
       throw ResourceKind.stream.problem(error)
+    }
+  }
+
+  /// - Throws: If a reader would reject the erasure. It would keep the keys, whose delete records are hidden by then.
+  private func checkStates(in step: CascadePlan.Step) throws(Problem) {
+    guard origin == .first else { return }
+    for query in step.states {
+      do throws(CatalogError) {
+        try query.spec.erasures.checkRoom(
+          for: step.isCorrection ? [ErasedKey.everyKey] : keys,
+          ends: step.stream.shards.map(\.tail),
+          now: engine.catalog.time.now)
+      } catch {
+        let reason = ResourceKind.stream.problem(error).detail
+        throw ResourceKind.stream.problem(
+          .limit(
+            "Nothing was erased, because of the \(query.kind.rawValue) \(query.name). \(reason)"))
+      }
     }
   }
 

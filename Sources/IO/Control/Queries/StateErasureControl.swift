@@ -185,7 +185,7 @@ extension Queries {
     guard entry.isApplied else { return "The keys are being retracted from the state." }
     guard entry.id <= erasures.sweptThrough else {
       let oldest = erasures.pending.first { $0.id > erasures.sweptThrough } ?? entry
-      return isDue(oldest)
+      return isDue(oldest, in: erasures)
         ? "The journal is being compacted."
         : "The removal starts with the next batch of erasures (--erase-interval)."
     }
@@ -196,9 +196,10 @@ extension Queries {
   }
 
   /// A clock that has stepped back must not delay the removal.
-  func isDue(_ entry: StateErasures.Entry) -> Bool {
+  func isDue(_ entry: StateErasures.Entry, in erasures: StateErasures) -> Bool {
     let (now, requested) = (services.clock.now, entry.summary.requestedAt)
     return requested.isFarAhead(of: now) || now - requested >= engine.settings.eraseInterval
+      || erasures.isCrowded
   }
 
   /// Whether the stream of a view no longer has the bytes of the erased rows.

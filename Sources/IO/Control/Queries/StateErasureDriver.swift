@@ -106,7 +106,7 @@ final class StateErasureDriver {
     let unswept = erasures.pending.prefix(while: \.isApplied).filter {
       $0.id > erasures.sweptThrough
     }
-    if let oldest = unswept.first, queries.isDue(oldest) {
+    if let oldest = unswept.first, queries.isDue(oldest, in: erasures) {
       let offsets = unswept.map { $0.retraction?.journalOffset ?? .zero }
       let swept = zip(unswept, offsets).prefix { $0.1 < journal.stateStart ?? Offset(.max) }
       if let id = Array(swept).last?.0.id { return store(in: query) { $0.sweptThrough = id } }
