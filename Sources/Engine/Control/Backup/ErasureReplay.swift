@@ -190,12 +190,15 @@ package struct ErasureReplay: Sendable {
       return
     }
     var (keys, needed) = ([String](), [StateErasures.Entry]())
+    // Decoding a stream takes as long as it has erasures, so each input is decoded once.
+    var streams: [String: StoredStream] = [:]
+    for name in Set(erasures.compactMap(\.stream?.name)) {
+      streams[name] = try target.stream(named: name)
+    }
     for erasure in erasures {
       var (input, ends) = (UInt64?.none, [Offset]())
       if let name = erasure.stream?.name {
-        guard let stream = try target.stream(named: name), erasure.wasMade(in: stream) else {
-          continue
-        }
+        guard let stream = streams[name], erasure.wasMade(in: stream) else { continue }
         let tails = try await target.tails(of: stream)
         let found = try await Self.ends(of: erasure, in: stream, tails: tails, target)
         if !found.isExact { incomplete.insert(erasure.key) }
