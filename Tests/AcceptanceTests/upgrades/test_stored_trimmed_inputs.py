@@ -73,7 +73,8 @@ def store(request, tmp_path, shims):
     # These archives do not record their time, but `want.json` was written last.
     want["made_at"] = (folder / "want.json").stat().st_mtime
     with Proxy() as proxy:
-        flags = ["--loops", "2", *proxy.flags]
+        # A worker gets a tenth of a core that other tests use, and rebuilding `large` takes seconds of CPU time.
+        flags = ["--loops", "2", "--sql-timeout", "2m", *proxy.flags]
         server = MigratingServer(folder, flags, environment=past_environment(want, shims), token=None)
         with contextlib.closing(server):
             yield Store(server, proxy, want)
