@@ -21,7 +21,9 @@ def test_an_erased_row_leaves_the_state_files_of_former_owners(cluster):
     for resource, fields in [("views/v", {}), ("streams/s0", {"cascade": True})]:
         response = other.request("POST", f"/v1/{resource}:erase", {"key": "ann@example.com", **fields})
         paths.append(f"/v1/{resource}/erasures/{response.json['erasure']['id']}")
-    until(lambda: all(other.get(path).json["state"] == "done" for path in paths), "the erasures are done")
+    until(lambda: all(other.get(path).json["state"] != "removing" for path in paths), "the bytes are removed")
+    # The view has shared totals, so it remains a copy of the stream's key.
+    assert [other.get(path).json["state"] for path in paths] == ["done", "incomplete"]
     assert all(f"({former.name})" in other.get(path).json["warning"] for path in paths)
     former.start()
     until(lambda: all("warning" not in other.get(path).json for path in paths), "the node is back")
