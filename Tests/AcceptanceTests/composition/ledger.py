@@ -121,7 +121,8 @@ class Ledger(Resource):
         erasure = admin.call("POST", f"{self.path}:erase", body).json
         self.erased_here = set(self.erased)
         self.check_history()
-        admin.call("POST", f"{self.path}/erasures:dismiss")
+        if erasure["erasure"].get("copies"):
+            admin.call("POST", f"{self.path}/erasures:dismiss")
         wait_until(
             lambda: admin.get(f"{self.path}/erasures/{erasure['erasure']['id']}"), "the erasure to finish",
             accept=lambda status: status["state"] == "done")
