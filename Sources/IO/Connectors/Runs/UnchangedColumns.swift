@@ -18,7 +18,7 @@ struct UnchangedColumns {
   /// By route, the JSON members that complete its next row, or nil if the previous row lacks one of them.
   private var omitted: [Int: ByteBuffer?] = [:]
 
-  /// Returns the row of a trace of the type `UNCHANGED`. Its key is taken from the text, so that numbers stay exact.
+  /// Returns the row of a trace of the type `UNCHANGED`. It reads the key from the text, so that numbers stay exact.
   static func row(in trace: UnsafeRawBufferPointer, _ route: SourceRoute, at index: Int) -> Row? {
     let fields = JSONScanner.locate(JSONPointer(tokens: ["trace", "unchanged", "key"]), in: trace)
     return fields.flatMap { row(of: UnsafeRawBufferPointer(rebasing: trace[$0]), route, at: index) }
