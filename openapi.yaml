@@ -298,7 +298,11 @@ paths:
       description: |
         Deletes the records that are older than the given time from every shard of the stream. A table keeps its rows, and
         returns 503 while its source is in the middle of a snapshot.
+
+        The request requires `force=true` if a subscription, destination, query or view has not processed some of the
+        records or cannot be asked, or if one of them has failed and is neither replayed nor dismissed. A dry run does not.
       parameters:
+        - $ref: "#/components/parameters/force"
         - $ref: "#/components/parameters/dryRun"
       requestBody:
         required: true
@@ -329,6 +333,7 @@ paths:
                     items: { $ref: "#/components/schemas/Trimmed" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
         "415": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -677,7 +682,10 @@ paths:
         immediately, and disk space is reclaimed later. An offset below `earliest` has no effect. An offset beyond the
         tail returns 416 `beyond_tail`. So does a cursor that had passed records which a restore lost; the `cursor` in
         that problem continues with the first record appended after the restore.
+
+        The request requires `force=true` in the same cases as a trim of the whole stream.
       parameters:
+        - $ref: "#/components/parameters/force"
         - $ref: "#/components/parameters/dryRun"
       requestBody:
         required: true
@@ -704,6 +712,7 @@ paths:
               schema: { $ref: "#/components/schemas/Trimmed" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
         "415": { $ref: "#/components/responses/Problem" }
         "416": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -1811,6 +1820,11 @@ paths:
         Discards the state and position of the query, which then runs again from `start`. Earlier output is not removed,
         so the output stream receives those results a second time. The token needs the same scopes as for creating it.
         Recreating a missing stream beyond the token's limit `streams` returns 429 `quota_full`.
+
+        The request requires `force=true` if the output stream has ever had records, if the query starts at `tail`, or if
+        an input that is not a table has lost records since the query's start.
+      parameters:
+        - $ref: "#/components/parameters/force"
       responses:
         "200": { $ref: "#/components/responses/Query" }
         "400": { $ref: "#/components/responses/Problem" }
@@ -1938,7 +1952,8 @@ paths:
         readers switch atomically, the differences are appended to the stream of changes, and live readers receive a
         new snapshot. A failure of either statement stops both.
 
-        If an input stream was trimmed, or the view starts at `tail`, a rebuild requires an explicit `start`.
+        A rebuild requires `force=true` if a reset of the view would, if the new statement starts at `tail`, or if it
+        removes a column that a query, view or destination mentions.
         A rebuild applies the body to the current settings and discards a pending replacement, so `{}` cancels one.
       parameters:
         - $ref: "#/components/parameters/ifMatchQuery"
@@ -1946,10 +1961,7 @@ paths:
           in: query
           description: Set to `true` to compute the rows again with the changed settings.
           schema: { type: boolean, default: false }
-        - name: force
-          in: query
-          description: Set to `true` to rebuild even if a query, view or destination mentions a column that is removed.
-          schema: { type: boolean, default: false }
+        - $ref: "#/components/parameters/force"
       requestBody:
         required: true
         content:
@@ -2040,6 +2052,11 @@ paths:
         Discards the rows of the view and computes them again from `start`. Records that have left the input stream no
         longer count. A pending `replacement` takes effect. The token needs the same scopes as for creating it.
         Recreating a missing stream beyond the token's limit `streams` returns 429 `quota_full`.
+
+        The request requires `force=true` if the view starts at `tail`, or if an input that is not a table has been
+        trimmed, deleted or recreated since the view's start.
+      parameters:
+        - $ref: "#/components/parameters/force"
       responses:
         "200": { $ref: "#/components/responses/View" }
         "400": { $ref: "#/components/responses/Problem" }
@@ -2148,11 +2165,13 @@ paths:
         moment. To sort rows, use the view as a table in [SQL](#/paths/~1v1~1sql/post). The name can also be that of a stream that
         is a table.
 
-        With `format=ndjson` or `format=csv`, the response has the values of all rows as of one moment. Add
-        `include_key=true` to get their keys too.
+        With `format=ndjson` or `format=csv`, the response has the values of all rows as of one moment. It has their
+        keys too, unless the columns identify each row or you set `include_key=false`.
 
-        A view that is not running returns its last committed rows. The response then has `Millrace-View-State`, and a
-        SQL statement over the view has a warning. Reads wait until the view has applied every erasure. They return 409 if
+        A view that is not running returns its last committed rows if they are up to date, or with `fresh=false`. The
+        response then has `Millrace-View-State`, and a SQL statement over the view has a warning.
+
+        Reads wait until the view has applied every erasure. They return 409 if
         the view, or a view that it reads, is paused or has failed and cannot apply an erasure.
 
         With `live=sse`, `live=ndjson` or `Accept: text/event-stream`, the response has all current rows and then every
@@ -2200,7 +2219,8 @@ paths:
         - name: include_key
           in: query
           description: |
-            With `format`, set to `true` to add each row's key as the first column, `_key`. A field that has this name
+            With `format`, whether each row's key is the first column, `_key`. The default is `true`, unless the view selects
+            all of its `GROUP BY` terms or the table's source declares a primary key. A field that has this name
             becomes `_key:1`. Pages and live reads always have the keys, and reject `false`.
           schema: { type: boolean }
         - $ref: "#/components/parameters/rowCondition"
@@ -2236,9 +2256,8 @@ paths:
                   view_state: { $ref: "#/components/schemas/StaleViewState" }
                   warnings:
                     description: |
-                      Present if a source upstream is paused or has failed, or if the rows began with trimmed input. With
-                      `fresh=true`, also if an upstream query or view has stopped. Also reports errors and likely
-                      mistakes in `where` and `select`.
+                      Present if a source upstream is paused or has failed, or if the rows began with trimmed input. Also
+                      reports errors and likely mistakes in `where` and `select`.
                     type: array
                     items: { type: string }
             application/x-ndjson:
@@ -3626,14 +3645,31 @@ paths:
         streams or destinations are transferred again. Rows that the input no longer has are removed only with
         `replace`, in `overwrite` mode, or from a source stream with `mirror`. A reset also clears the problems
         `copy_differs`, `records_missed` and `records_dropped`, unless the table can still have such rows.
+
+        The request requires `force=true` if a source would append its records again to a stream that has records and is
+        not a table, or if a destination in the mode `append` has delivered records. `replace=true` requires it if the
+        input has been trimmed and is not a table.
       parameters:
+        - $ref: "#/components/parameters/force"
         - name: replace
           in: query
           description: |
             Only for destinations. Replace all rows of the table with the present contents of the input, once these
             are loaded. Rows from other writers, and rows whose records have been trimmed, are lost.
           schema: { type: boolean, default: false }
-      responses: *shownConnector
+      responses:
+        "200":
+          description: The connector.
+          headers: { ETag: { $ref: "#/components/headers/ETag" } }
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Connector" }
+        "400": { $ref: "#/components/responses/Problem" }
+        "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
+        "415": { $ref: "#/components/responses/Problem" }
+        "502": { $ref: "#/components/responses/Problem" }
+        default: { $ref: "#/components/responses/Problem" }
 
   /v1/connectors/{connector}:dismiss:
     parameters:
@@ -4200,6 +4236,10 @@ paths:
         Verifies the sender as the inbox's `scheme` specifies, and appends the body as one record, or as one record for
         each event if the inbox splits arrays and NDJSON. The response is sent once all are durable. A retry with the same
         delivery ID is deduplicated for three days. Other query parameters are stored in the record header `query-string`.
+
+        An event that exceeds what the store holds in one record, which in a cluster is the `max_payload` of NATS, becomes
+        consecutive `application/octet-stream` records in one shard. Their header `part` is `1/4`, `2/4` and so on, and
+        their concatenated values are the event.
       parameters:
         - name: secret
           in: query
@@ -5234,10 +5274,19 @@ components:
       name: fresh
       in: query
       description: |
-        Set to `true` to wait until the view includes every record that was appended before the request. If the view is
-        paused or has failed before that point, the server returns 409 `view_stopped`. The request also waits for the
-        queries and views upstream, and has a warning if one of them has stopped. A view with `refresh` runs its
-        statement at once if it has new records or reads the clock.
+        Whether to wait until the view or table includes every record that was appended before the request. The default is
+        `true`, except with `page_token` or `live`. With `false`, the server returns the last stored rows at once.
+
+        The request also waits for the queries and views upstream. If one of them, or the view itself, is paused or has
+        failed and has unprocessed records, the server returns 409 `view_stopped`. If the view does not catch up in time,
+        it returns 503. A view with `refresh` runs its statement at once if it has new records or reads the clock.
+      schema: { type: boolean }
+    force:
+      name: force
+      in: query
+      description: |
+        Set to `true` to accept that the request discards the only copy of some data, or duplicates output. Otherwise such
+        a request changes nothing and returns 409 `force_required`, whose `detail` lists every consequence.
       schema: { type: boolean, default: false }
     connector:
       name: connector
@@ -5588,8 +5637,11 @@ components:
       name: Idempotency-Key
       in: header
       description: |
-        Deduplicates retries of this request for ten minutes. A key identifies one request to the stream, regardless of
-        which shards receive the records. Keys survive a server crash, including `kill -9`.
+        Deduplicates retries of this request. A key identifies one request to the stream, regardless of which shards
+        receive the records. Keys survive a server crash, including `kill -9`.
+
+        Every key lasts at least ten minutes, and each shard keeps its latest 100,000 keys for a day. If more than 20 shards
+        of a node hold over 100 keys, they share 2,000,000 such keys equally.
 
         - A retry is not appended again. It returns the original offsets and `"duplicate":true`.
         - Reusing the key with a different body, content type, record key, record header, `key_pointer` or shard returns
@@ -5731,7 +5783,10 @@ components:
       additionalProperties: false
       properties: &retention
         age:
-          description: The maximum age of a record. The default is 7d. Null means no age limit.
+          description: |
+            The maximum age of a record. Null means no age limit, which is the default. A stream that is created as a table,
+            and the stream of a view, default to 7d; see `default_retention`. An age that you set deletes records even if
+            a reader has not processed them. It must be longer than the `delay` of each subscription.
           anyOf:
             - { $ref: "#/components/schemas/Duration" }
             - { type: "null" }
@@ -5845,15 +5900,14 @@ components:
         - { type: "null" }
     StreamTier:
       description: |
-        Uploads the records to the server's bucket, where they remain readable. `retention` covers both tiers, so raise
-        it to keep records for more than the default 7 days. Null stops uploads. A server without a bucket returns 409
-        `tier_not_configured`.
+        Uploads the records to the server's bucket, where they remain readable. `retention` covers both tiers. Null stops
+        uploads. A server without a bucket returns 409 `tier_not_configured`.
       anyOf:
         - type: object
           required: [local]
           additionalProperties: false
           properties:
-            local: { description: "How long records also stay in local storage. The maximum is `3650d`.", $ref: "#/components/schemas/DurationOrZero" }
+            local: { description: "How long records also stay in local storage. The maximum is `retention.age`, or else `3650d`.", $ref: "#/components/schemas/DurationOrZero" }
         - { type: "null" }
     TierResponse:
       type: object
@@ -6194,7 +6248,9 @@ components:
         - { type: string }
         - { type: object, additionalProperties: { type: string } }
     QueryLateness:
-      description: How far the watermark stays behind the highest event time. The default is 2s.
+      description: |
+        How far the watermark stays behind the highest event time. A new query that sets `time` must set it too. The
+        default is 2s for a query without `time`, a preview and a live statement.
       $ref: "#/components/schemas/DurationOrZero"
     QueryIdle:
       description: |
@@ -6210,7 +6266,7 @@ components:
       description: |
         An interval from `1s` to `30d`, with which any `SELECT` statement can be a view. The view stores its inputs, runs
         the statement again if they have changed or it reads the clock, and publishes only the rows that differ. It does
-        so at most once per interval, except after it has started and for a read with `fresh=true`.
+        so at most once per interval, except after it has started and for a read without `fresh=false`.
         By default, the view is maintained incrementally.
       anyOf: [{ $ref: "#/components/schemas/Duration" }, { type: "null" }]
     ViewStage:
@@ -6236,7 +6292,7 @@ components:
         dead_letter: { $ref: "#/components/schemas/DeadLetter" }
         tables: { $ref: "#/components/schemas/QueryTables" }
     QueryPatch:
-      description: An absent field is unchanged. Null restores the default, except that it turns `idle` off.
+      description: An absent field is unchanged. Null restores the default, except that it turns `idle` off, and that a query with `time` needs `lateness`.
       type: object
       additionalProperties: false
       properties:
@@ -6303,6 +6359,12 @@ components:
         start: { $ref: "#/components/schemas/QueryStart" }
         join: { $ref: "#/components/schemas/QueryJoinsResponse" }
         dead_letter: { $ref: "#/components/schemas/DeadLetterResponse" }
+        rejected_stream:
+          description: |
+            The dead-letter stream that the server creates at the first rejected record of a query with a window or interval
+            join and no `dead_letter`. Its name is `rejected.QUERY`, after any dotted prefix that all inputs share. It has no
+            retention limit, and remains when the query is deleted. This field is not a setting.
+          $ref: "#/components/schemas/StreamName"
         tables: { description: The inputs that are read as tables., type: array, items: { type: string } }
         per: { description: The columns that separate top lists., type: array, items: { type: string } }
         replacement: { $ref: "#/components/schemas/ViewReplacement" }
@@ -6339,9 +6401,9 @@ components:
         records_in: { description: "The number of input records processed, including rejected ones.", $ref: "#/components/schemas/UInt64" }
         records_out: { description: "The number of output records, or of changes to a view.", $ref: "#/components/schemas/UInt64" }
         records_rejected:
-          description: The number of input records that were late, had an invalid time or raised an error. They are sent to `dead_letter`.
+          description: The number of input records that were late, had an invalid time or raised an error. They are sent to `dead_letter` or `rejected_stream`.
           $ref: "#/components/schemas/UInt64"
-        records_late: { description: The number of rejected records that were late., $ref: "#/components/schemas/UInt64" }
+        records_late: { description: The number of rejected records that missed some or all of their windows or intervals., $ref: "#/components/schemas/UInt64" }
         last_error:
           type: [object, "null"]
           required: [message, at]
@@ -6503,7 +6565,7 @@ components:
       type: object
       additionalProperties: false
       properties: &inboxLimits
-        body_bytes: { description: The maximum body size. The default is the server's record size limit., type: string }
+        body_bytes: { description: "The maximum body size. The default is the server's `body-bytes-max`, or 1 MiB if the secret is in the body.", type: string }
         requests_per_second: { description: The maximum rate of verified requests on each node., type: integer, minimum: 1 }
     InboxLimitsResponse:
       description: The response form of `InboxLimits`.
@@ -6771,6 +6833,12 @@ components:
         retention:
           allOf: [ { $ref: "#/components/schemas/RetentionResponse" } ]
           required: [age, bytes]
+        default_retention:
+          description: |
+            Present and true while a table or the stream of a view has its default `retention.age`. That age never deletes
+            a record that a subscription, destination, query or view has not processed, or that has failed and is neither
+            replayed nor dismissed. Setting `retention.age` ends this protection. This field is not a setting.
+          type: boolean
         labels:
           type: object
           additionalProperties: { type: string }
@@ -6885,9 +6953,11 @@ components:
               replayed or dismissed.
             - `query` and `view`: `query_failed`, `query_retrying`, `query_lagging`, `query_input_paused`,
               `records_missed` (an erasure can have removed later records of its keys),
-              `query_column_changed` and `query_rejecting` (at least 10% and at least 5 of the last 1,000 records were
-              rejected; listed until it is dismissed, or for 24 hours if there is a dead-letter stream).
-            - `inbox`: `inbox_rejecting` (5 consecutive requests were rejected; ends with the next accepted event) and
+              `query_column_changed` and `query_rejecting` (one record was rejected; listed until it is dismissed. With a
+              dead-letter stream and no window or interval join, it takes 10% and at least 5 of the last 1,000 records, and
+              is listed for 24 hours).
+            - `inbox`: `inbox_rejecting` (5 consecutive requests were rejected, which ends with the next accepted event; or one
+              correctly signed event was rejected, which ends after a day or when the node accepts the same body) and
               `inbox_stream_unusable` (its stream is deleted, expired, closed or a view).
             - `connector`: `connector_failed`, `connector_retrying`, `connector_lagging`, `filter_matches_nothing`, `token_revoked`,
               `copy_differs`, `records_missed` and `records_dropped`. The last three stay listed until `:reset` or `:dismiss`.
@@ -6935,7 +7005,7 @@ components:
                 required: [method, path]
                 properties:
                   method: { type: string, examples: [POST] }
-                  path: { type: string, examples: ["/v1/views/spend:reset"] }
+                  path: { type: string, examples: ["/v1/views/spend:reset?force=true"] }
                   body: { description: "The JSON body of the request, if it has one.", type: object }
       examples:
         - { kind: webhook_failing, severity: warning, resource: { type: subscription, name: billing },
@@ -6986,7 +7056,7 @@ components:
     DeadLetter:
       description: |
         The dead-letter stream, which receives records that could not be delivered. If null (the default), those records
-        are discarded.
+        are discarded, except by a query with a window or interval join, which has a `rejected_stream`.
       anyOf:
         - type: object
           required: [stream]
@@ -7623,7 +7693,7 @@ components:
     SubscriptionDelay:
       description: |
         Deliver each record this long after it was appended, up to 365d. `0s` or null means no delay. A change also
-        applies to the records that are waiting.
+        applies to the records that are waiting. The delay must be shorter than a `retention.age` that was set on the stream.
       anyOf:
         - $ref: "#/components/schemas/DurationOrZero"
         - type: "null"
@@ -8110,7 +8180,7 @@ components:
         - `continuous` (the default): A destination receives records as they arrive. A source starts again ten seconds
           after a successful run, or one hour after it if any of its streams uses `full_refresh`.
         - `once`: The connector runs one time.
-        - An interval, such as `every 1h`.
+        - An interval, such as `every 1h`. A destination's interval cannot exceed a `retention.age` that was set on its stream.
         - A five-field cron expression, in UTC.
       type: string
       examples: [continuous, once, every 1h, "0 3 * * *"]
@@ -8492,6 +8562,7 @@ components:
         - row_not_found
         - view_stopped
         - row_recomputed
+        - force_required
         - token_not_found
         - last_admin
         - trimmed
@@ -8604,6 +8675,7 @@ x-problem-codes:
   row_not_found: { status: 404, title: "Row not found", retryable: false }
   view_stopped: { status: 409, title: "View is paused or has failed", retryable: false }
   row_recomputed: { status: 409, title: "Row is computed from stored inputs", retryable: false }
+  force_required: { status: 409, title: "Request would lose or duplicate data", retryable: false }
   token_not_found: { status: 404, title: "Token not found", retryable: false }
   last_admin: { status: 409, title: "Cannot remove the last admin token", retryable: false }
   trimmed: { status: 410, title: "Requested records were trimmed", retryable: false }
