@@ -38,6 +38,11 @@ export class ApiError extends Error {
   get isTransient() {
     return this.status === 0 || this.status === 429 || this.status >= 500;
   }
+
+  /** Whether a read failed because a view or table is behind its inputs, so that `fresh=false` would succeed. */
+  get isViewBehind() {
+    return this.code === "view_stopped" || (this.status === 503 && this.message.includes("fresh=false"));
+  }
 }
 
 /** The token of a sign-in for which the browser cannot use a cookie. It is never stored. */
@@ -66,7 +71,17 @@ export function target(request) {
   for (const [name, value] of Object.entries(request.query ?? {})) {
     if (value !== null && value !== undefined && value !== "") query.set(name, String(value));
   }
-  return String(query) ? `${request.path}?${query}` : request.path;
+  return String(query) ? `${request.path}${request.path.includes("?") ? "&" : "?"}${query}` : request.path;
+}
+
+/**
+ * Returns a copy of the request with further query parameters.
+ * @param {Request} request
+ * @param {Query} query
+ * @returns {Request}
+ */
+export function withParameters(request, query) {
+  return { ...request, query: { ...request.query, ...query } };
 }
 
 /**

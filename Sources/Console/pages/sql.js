@@ -1,5 +1,5 @@
 // The SQL page: an editor, the progress and result of its statement, and streams to start from.
-import { ApiError } from "../core/api.js";
+import { ApiError, withParameters } from "../core/api.js";
 import { imported } from "../core/connection.js";
 import { h, replace, update } from "../core/dom.js";
 import { rememberQuery } from "../core/router.js";
@@ -84,11 +84,12 @@ export default async function sqlPage({ query, signal }) {
     remember();
   }
 
-  /** @param {string} sql */
-  async function run(sql) {
+  /** @param {string} sql @param {import("../core/api.js").Query} [parameters] */
+  async function run(sql, parameters = {}) {
     resultVisit.abort();
     resultVisit = new AbortController();
-    const statement = (current = new Statement(sql, resultVisit.signal));
+    const request = withParameters(statementRequest(sql, "events"), parameters);
+    const statement = (current = new Statement(sql, resultVisit.signal, request));
     const showProgress = () =>
       update(
         output,
@@ -115,6 +116,14 @@ export default async function sqlPage({ query, signal }) {
     const problem = statement.failure instanceof ApiError ? statement.failure.problem : null;
     if (problem?.position === undefined) showError(element, statement.failure);
     else editor.markError(problem.detail, Number(problem.position), sql);
+    if (statement.failure instanceof ApiError && statement.failure.isViewBehind) {
+      const runOnStoredRows = () => {
+        showError(element, null);
+        editor.clearError();
+        run(sql, { fresh: false });
+      };
+      replace(output, h("div", null, button("Run on the last stored rows", runOnStoredRows)));
+    }
   }
 
   /** @param {import("../queries/model.js").Kind} kind */

@@ -6,6 +6,7 @@ import { icon } from "../ui/icon.js";
 import { referenceKey, resourceHref, typeIcon, typeTitle } from "../ui/related.js";
 import { adjacent } from "./graph.js";
 import { layOut, layOutVertically } from "./layout.js";
+import { deadLetterStreamOf } from "./links.js";
 
 /** @typedef {import("./graph.js").Vertex} Vertex */
 
@@ -80,7 +81,7 @@ export function box(vertex, marked, shown = []) {
 
 /** @param {Vertex} from @param {Vertex} to */
 function edgeClass(from, to) {
-  if (from.resource?.dead_letter?.stream === to.name) return "edge dead-letter";
+  if (deadLetterStreamOf(from.resource) === to.name) return "edge dead-letter";
   return from.rate && !STOPPED[to.resource?.state] ? "edge active" : "edge";
 }
 

@@ -25,7 +25,7 @@ export function actions(kind, query, etag, refresh) {
       danger: false,
       consequences: [
         kind === VIEW ? "The rows stay readable, but stop changing." : `The stream ${into} receives no more results.`,
-        "Resume before the retention of the inputs deletes unprocessed records.",
+        "If you have set a retention on an input, resume before it deletes unprocessed records.",
       ],
       request: () => post("pause"),
       done: refresh,

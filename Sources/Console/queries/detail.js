@@ -86,6 +86,16 @@ function headline(kind, query) {
 }
 
 /** @param {Kind} kind @param {Query} query */
+function deadLetters(kind, { dead_letter: chosen, rejected_stream: automatic, window, join }) {
+  const name = chosen?.stream ?? automatic;
+  if (name) return streamLink(name);
+  const hasInterval = Object.values(join ?? {}).some(({ before, after }) => before ?? after);
+  return kind !== VIEW && (window || hasInterval)
+    ? "Kept in a stream that is created for the first rejected record"
+    : "Counted, but not kept";
+}
+
+/** @param {Kind} kind @param {Query} query */
 function definition(kind, query) {
   /** @type {[string, Node][]} */
   const settings = Object.entries(SETTINGS)
@@ -99,7 +109,7 @@ function definition(kind, query) {
     query.replacement && ["Pending statement", h("pre", null, query.replacement.sql)],
     ["Inputs", query.inputs.map((name, index) => [index > 0 && ", ", streamLink(name)])],
     kind === VIEW ? ["Changes", streamLink(query.name)] : ["Output", streamLink(query.into)],
-    ["Dead letters", query.dead_letter ? streamLink(query.dead_letter.stream) : "Counted, but not kept"],
+    ["Dead letters", deadLetters(kind, query)],
     kind === VIEW && ["Updates", query.refresh ? "Runs the statement again when needed" : "Incremental"],
     ...settings,
     query.watermark && ["Watermark", fullTime(query.watermark)],

@@ -82,7 +82,12 @@ function moreFields(kind) {
       ? [refreshField(), textField("keep", "Drop idle rows after", "30d")]
       : [
           textField("time", "Event time (SQL)", "ts"),
-          textField("lateness", "Lateness", "5s"),
+          field({
+            name: "lateness",
+            label: "Lateness",
+            placeholder: "Example: 5m",
+            hint: "How far out of order records may arrive. Required with an event time.",
+          }),
           textField("key", "Column for the output key", "user"),
         ],
     streamField({ name: "dead_letter", label: "Dead-letter stream", hint: "Receives rejected and late records." }),
@@ -130,12 +135,14 @@ export function createDialog(kind, signal, sql = "") {
   const offer = refreshOffer("Create");
   let running = new AbortController();
   /** @param {Values} values */
-  const request = values => ({
-    method: "PUT",
-    path: pathOf(kind, nameFrom(values)),
-    headers: { "If-None-Match": "*" },
-    body: settingsFrom(values),
-  });
+  const request = values => {
+    const path = pathOf(kind, nameFrom(values));
+    const body = settingsFrom(values);
+    const time = values.time?.trim();
+    if (time && time !== "_time" && !values.lateness.trim())
+      throw new FieldError("lateness", "Enter how far out of order records may arrive, such as 5m.");
+    return { method: "PUT", path, headers: { "If-None-Match": "*" }, body };
+  };
 
   async function preview() {
     const form = /** @type {HTMLFormElement} */ (output.closest("form"));
@@ -144,7 +151,7 @@ export function createDialog(kind, signal, sql = "") {
     showError(form, null);
     try {
       const body = settingsFrom(valuesOf(form));
-      const run = { method: "POST", path: "/v1/sql", query: { format: "events" }, body };
+      const run = { method: "POST", path: "/v1/sql", query: { format: "events", fresh: false }, body };
       const statement = new Statement(body.sql, attempt.signal, run);
       replace(output, h("p", { class: "muted", role: "status" }, "Running the preview…"));
       await statement.run(() => {});
@@ -195,7 +202,7 @@ export function createDialog(kind, signal, sql = "") {
       output,
     ],
     request,
-    submit: values => offer.send(request(values)),
+    submit: (values, _element, send) => offer.watch(send(request(values))),
     done: ({ name }) => navigate(href(kind.page, name)),
   });
   showSections(element);
@@ -259,14 +266,14 @@ export function replaceDialog(view, etag, done) {
         name: "start",
         label: "Start at",
         options: [
-          ["", "As before, if no records are missing"],
+          ["", "As before"],
           ["earliest", "The earliest record that is still stored"],
           ["tail", "The next new record"],
         ],
       }),
     ],
     request,
-    submit: values => offer.send(request(values)),
+    submit: (values, _element, send) => offer.watch(send(request(values))),
     done,
   });
 }

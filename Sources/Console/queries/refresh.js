@@ -1,5 +1,5 @@
 // The refresh interval of a view, and the offer to use one for a statement that cannot be maintained incrementally.
-import { ApiError, call } from "../core/api.js";
+import { ApiError } from "../core/api.js";
 import { h, replace } from "../core/dom.js";
 import { button, notice } from "../ui/basics.js";
 import { field } from "../ui/form.js";
@@ -64,11 +64,11 @@ export function refreshOffer(submitLabel) {
   return {
     node,
     consider,
-    /** @param {import("../core/api.js").Request} request Is sent, and its error is considered. */
-    async send(request) {
+    /** @param {Promise<any>} response Is awaited, and its error is considered. */
+    async watch(response) {
       withdraw();
       try {
-        return await call(request);
+        return await response;
       } catch (error) {
         consider(error);
         throw error;

@@ -98,7 +98,7 @@ function filterForm(path, filter, signal) {
     async submit(values) {
       const query = filterFrom(values);
       // Reading an arbitrary key checks the expressions without a scan.
-      await call({ path: `${path}/-`, query }, signal).catch(error => {
+      await call({ path: `${path}/-`, query: { ...query, fresh: false } }, signal).catch(error => {
         if (error.problem?.code !== "row_not_found") throw error;
       });
       navigate(withQuery({ ...query, page_token: null }));
@@ -112,7 +112,7 @@ function pagedRows(path, filter, signal, showState) {
   return view({
     signal,
     async load(attempt) {
-      const page = await call(pageRequest(path, filter), attempt);
+      const page = await call(pageRequest(path, { ...filter, fresh: false }), attempt);
       showState(page.view_state ?? "running");
       return page;
     },
@@ -134,9 +134,14 @@ function upstreamNotice(path, signal) {
     // A lagging view would occupy one of the browser's few connections. The page reports lag and errors elsewhere.
     const attempt = childController(signal);
     setTimeout(() => attempt.abort(), UPSTREAM_WAIT_MS);
-    let page = await call({ path, query: { fresh: true, page_size: 1 } }, attempt.signal).catch(() => null);
-    if (!page || page.view_state) page = await call({ path, query: { page_size: 1 } }, signal).catch(() => null);
-    const warnings = page?.warnings ?? [];
+    let stopped = "";
+    let page = await call({ path, query: { page_size: 1 } }, attempt.signal).catch(error => {
+      if (error.code === "view_stopped") stopped = error.message;
+    });
+    if (!page || page.view_state)
+      page = await call({ path, query: { fresh: false, page_size: 1 } }, signal).catch(() => null);
+    // If the view is running, the one that has stopped is upstream.
+    const warnings = [...(stopped && page && !page.view_state ? [stopped] : []), ...(page?.warnings ?? [])];
     node.hidden = warnings.length === 0;
     update(node, warningsNotice(warnings));
   });
@@ -243,9 +248,9 @@ export function rowsPanel({ name, state_rows: size }, signal, onStatus, { isTabl
       onState: state => replace(status, state === "live" ? badge("Live", "good") : badge("Reconnecting", "warn")),
     }).catch(error => live.signal.aborted || stop(errorState(error)));
   const csvExport = {
-    request: { path, query: { format: "csv", include_key: true } },
+    request: { path, query: { format: "csv" } },
     fileName: `${name}.csv`,
-    command: "millrace views rows --csv --include-key",
+    command: "millrace views rows --csv",
   };
   // An export has all rows, so it is not offered beside a filter.
   const downloads = filter.where || filter.select ? [] : downloadButtons(csvExport, signal);

@@ -1,4 +1,5 @@
 // Shows the result of a statement as a chart and a table, and downloads it as CSV.
+import { withParameters } from "../core/api.js";
 import { h, update } from "../core/dom.js";
 import { bytes, count, duration, plural } from "../core/format.js";
 import { button, emptyState, facts, notice, section } from "../ui/basics.js";
@@ -7,7 +8,7 @@ import { cut, jsonView, textView } from "../ui/json-view.js";
 import { warningsNotice } from "../ui/sql.js";
 import { table } from "../ui/table.js";
 import { resultChart } from "./chart.js";
-import { isNull, isNumeric, statementRequest } from "./statement.js";
+import { isNull, isNumeric } from "./statement.js";
 
 /** @typedef {import("./statement.js").Statement} Statement */
 /** @typedef {import("./statement.js").Row} Row */
@@ -16,8 +17,12 @@ const PAGE_ROWS = 100;
 /** A longer value is shortened in the table, and shown in full when its row is expanded. */
 const CELL_LENGTH_MAX = 80;
 
-/** @param {string} sql */
-const csvExport = sql => ({ request: statementRequest(sql, "csv"), fileName: "result.csv", command: "millrace sql --csv" });
+/** @param {Statement} statement */
+const csvExport = ({ request }) => ({
+  request: withParameters(request, { format: "csv" }),
+  fileName: "result.csv",
+  command: "millrace sql --csv",
+});
 
 /** @param {Row[number]} cell */
 function isLong(cell) {
@@ -123,9 +128,9 @@ export function summaryOf({ state, rows, elapsed, scanned }) {
  * @param {AbortSignal} signal
  */
 export function resultView(statement, signal) {
-  const { state, rows, sql, warnings } = statement;
+  const { state, rows, warnings } = statement;
   return section(
-    { title: "Result", actions: rows.length > 0 && downloadButtons(csvExport(sql), signal) },
+    { title: "Result", actions: rows.length > 0 && downloadButtons(csvExport(statement), signal) },
     warningsNotice(warnings),
     state === "truncated" &&
       notice(

@@ -67,12 +67,11 @@ export class Statement {
   failure = null;
   #characters = 0;
   #controller;
-  #request;
 
   /** @param {string} sql @param {AbortSignal} signal @param {import("../core/api.js").Request} [request] */
   constructor(sql, signal, request = statementRequest(sql, "events")) {
     this.sql = sql;
-    this.#request = request;
+    this.request = request;
     this.#controller = childController(signal);
   }
 
@@ -88,7 +87,7 @@ export class Statement {
   async run(onProgress) {
     const { signal } = this.#controller;
     try {
-      const { body } = await open(this.#request, signal);
+      const { body } = await open(this.request, signal);
       for await (const { name, data } of body ? events(body) : []) {
         if (data) this.#handle(name, data);
         if (this.state !== "running") return;

@@ -77,14 +77,14 @@ export async function trimStream(name, onChange) {
         title: `Trim ${name}?`,
         submitLabel: "Delete records",
         request: () => request(values),
-        async submit() {
+        async submit(_values, _element, send) {
           // A trim has no precondition, and the preview describes only the stream that existed at that time.
           if ((await call({ path: address })).incarnation !== stream.incarnation)
             throw new Error(
               "This stream was deleted and created again after you opened this dialog. Nothing was deleted. " +
                 "Close the dialog and try again.",
             );
-          return call(request(values));
+          return send(request(values));
         },
         typeToConfirm: total("remaining") === 0n && total("deleted") > 0n ? name : undefined,
         consequences: [
@@ -94,7 +94,7 @@ export async function trimStream(name, onChange) {
             values.mode === "offset" ? " in that shard." : ".",
           ],
           values.mode === "all" && "Records that arrive before you confirm are deleted too.",
-          "Subscriptions skip the deleted records that they have not received.",
+          "If a reader has not processed some of them, you are asked to confirm again.",
           "This cannot be undone.",
         ],
         done() {

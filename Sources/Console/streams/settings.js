@@ -60,9 +60,15 @@ function tableField() {
   });
 }
 
+/** @param {Partial<Stream>} stream Has no name if it is being created. */
+function ageHint({ name, default_retention: isDefault }) {
+  if (isDefault) return "This default age never deletes a record that a reader still needs.";
+  return name ? "For example 12h or 30d." : "For example 12h or 30d. The history of a table defaults to 7d.";
+}
+
 /**
  * The fields that both dialogs have.
- * @param {Pick<Stream, "retention" | "labels" | "limits" | "idle_ttl" | "expires_at" | "close_after" | "tier">} stream
+ * @param {Pick<Stream, "retention" | "labels"> & Partial<Stream>} stream
  */
 function settingsFields(stream, canExpire = true) {
   const { retention, labels, limits, idle_ttl: idleTTL, expires_at: expiresAt, close_after: close } = stream;
@@ -78,7 +84,7 @@ function settingsFields(stream, canExpire = true) {
         pointer: "/retention/age",
         value: retention.age,
         placeholder,
-        hint: "For example 12h or 30d.",
+        hint: ageHint(stream),
       }),
       field({
         label: "Keep at most",
@@ -89,7 +95,7 @@ function settingsFields(stream, canExpire = true) {
         hint: "For example 10GiB.",
       }),
     ),
-    h("p", { class: "hint" }, "At either limit, the oldest records are deleted, even if no consumer has read them."),
+    h("p", { class: "hint" }, "A limit that you set deletes the oldest records, even if no consumer has read them."),
     caller.server.tiering &&
       h(
         "details",
@@ -102,8 +108,10 @@ function settingsFields(stream, canExpire = true) {
           value: stream.tier?.local,
           placeholder: "Do not upload",
           hint:
-            "For example 1d. Older records are read from the bucket. The limits above also delete records from the " +
-            "bucket, so raise them to keep more history.",
+            "For example 1d. Older records are read from the bucket." +
+            (retention.age || retention.bytes
+              ? " The limits above also delete records from the bucket, so raise them to keep more history."
+              : ""),
         }),
       ),
     labelsField.node,
@@ -168,7 +176,8 @@ function settingsFields(stream, canExpire = true) {
     };
     const local = "local" in values ? changed(values.local.replaceAll(" ", ""), stream.tier?.local) : undefined;
     return {
-      retention: { age: values.age.replaceAll(" ", "") || null, bytes: readSize(values, "size") },
+      // Sending an unchanged age would turn a default age into a chosen one.
+      retention: { age: changed(values.age.replaceAll(" ", ""), retention.age ?? undefined), bytes: readSize(values, "size") },
       tier: local && { local },
       table: "table" in values || undefined,
       idle_ttl: changed(values.idle, idleTTL),
@@ -183,7 +192,7 @@ function settingsFields(stream, canExpire = true) {
 }
 
 export function createStream() {
-  const settings = settingsFields({ retention: { age: "7d", bytes: null }, labels: {} });
+  const settings = settingsFields({ retention: { age: null, bytes: null }, labels: {} });
   /** @param {Values} values */
   const request = values => {
     if (!/^[A-Za-z0-9][\w.~-]{0,254}$/.test(values.name.trim())) {
@@ -236,12 +245,14 @@ export function createStream() {
 /**
  * Describes the records that a stricter retention would delete now.
  * @param {Stream} stream
- * @param {Stream["retention"]} retention
+ * @param {{age?: string | null, bytes: string | null}} retention The age is undefined if it is unchanged.
  */
 async function retentionLosses(stream, { age, bytes: size }) {
   const losses = [];
   const ageMs = durationMs(age ?? "");
-  if (ageMs < (stream.retention.age ? durationMs(stream.retention.age) : Infinity) && ageMs < serverNow()) {
+  // A stream with the default age can hold records of any age for its readers.
+  const ageBeforeMs = stream.retention.age && !stream.default_retention ? durationMs(stream.retention.age) : Infinity;
+  if (age && ageMs < ageBeforeMs && ageMs < serverNow()) {
     const body = { before: `@${new Date(serverNow() - ageMs).toISOString()}` };
     /** @type {{items: {deleted: string}[]}} */
     const { items } = await call({

@@ -184,6 +184,7 @@ function tabToolbar(request, description) {
 function settingsTab(stream, request) {
   const { shards, retention, limits, labels, created_at: createdAt, incarnation } = stream;
   const expiry = stream.idle_ttl ? `After ${stream.idle_ttl} without use` : "Never";
+  const defaultAge = `${retention.age} (default), and longer while a reader still needs them`;
   const size = (/** @type {string | null | undefined} */ limit) => (limit ? bytes(limit) : "No limit");
   const badges = Object.entries(labels).map(([name, value]) => badge(`${name}: ${value}`));
   return [
@@ -193,7 +194,7 @@ function settingsTab(stream, request) {
       { class: "card" },
       facts([
         ["Shards", count(shards)],
-        ["Keep records for", retention.age ?? "No limit"],
+        ["Keep records for", stream.default_retention ? defaultAge : (retention.age ?? "No limit")],
         ["Keep at most", size(retention.bytes)],
         stream.tier && ["Keep in local storage for", stream.tier.local],
         ["Requests per second", limits?.requests_per_second ? count(limits.requests_per_second) : "No limit"],

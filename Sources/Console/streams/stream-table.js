@@ -17,6 +17,8 @@ import { table } from "../ui/table.js";
  * @property {string} [erasure_revision]
  * @property {number} shards
  * @property {{age: string | null, bytes: string | null}} retention
+ * @property {boolean} [default_retention] Whether the age is the default of a table or view, which never deletes a
+ *   record that a reader still needs.
  * @property {Record<string, string>} labels
  * @property {{requests_per_second?: number | null, bytes_per_second?: string | null, stored_bytes?: string | null}}
  *   [limits]
@@ -44,8 +46,9 @@ export function refreshIntervalMs(streamCount) {
 }
 
 /** @param {Stream} stream */
-export function retentionText({ retention }) {
-  return [retention.age, retention.bytes && bytes(retention.bytes)].filter(Boolean).join(" or ") || "Unlimited";
+export function retentionText({ retention, default_retention: isDefault }) {
+  const age = isDefault ? `${retention.age} (default)` : retention.age;
+  return [age, retention.bytes && bytes(retention.bytes)].filter(Boolean).join(" or ") || "Unlimited";
 }
 
 /**

@@ -15,8 +15,12 @@ import { pathOf } from "./model.js";
  */
 function retentionRisk(stream, oldestAge) {
   if (!stream) return ["The stream's retention still applies, and can delete records before they are delivered."];
-  const { age, bytes: size } = stream.retention;
-  if (!age && !size) return ["The stream keeps its records forever, so none are lost."];
+  const { bytes: size } = stream.retention;
+  const age = stream.default_retention ? null : stream.retention.age;
+  if (!age && !size) {
+    const period = stream.default_retention ? "until they are delivered" : "forever";
+    return [`The stream keeps its records ${period}, so none are lost.`];
+  }
   const leftMs = age && Math.max(0, durationMs(age) - durationMs(oldestAge ?? "0s"));
   return [
     age &&

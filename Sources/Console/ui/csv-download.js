@@ -1,9 +1,10 @@
 // A button that downloads the CSV of a statement, view or table.
-import { open } from "../core/api.js";
+import { ApiError, open, withParameters } from "../core/api.js";
 import { childController } from "../core/connection.js";
 import { h, replace } from "../core/dom.js";
 import { bytes } from "../core/format.js";
-import { button, download, toast } from "./basics.js";
+import { button, download, toast, withCode } from "./basics.js";
+import { confirmDialog } from "./dialog.js";
 
 /**
  * @typedef {object} Export
@@ -37,22 +38,38 @@ async function downloadCSV({ request, fileName, command }, signal) {
   download(parts, fileName);
 }
 
-/** @param {Export} source @param {AbortSignal} signal */
+/**
+ * If a view cannot catch up with its inputs, the button offers the view's last stored rows instead.
+ * @param {Export} source
+ * @param {AbortSignal} signal
+ */
 export function downloadButtons(source, signal) {
   const cancelPlace = h("div", { class: "row" });
-  const start = async () => {
+  /** @param {import("../core/api.js").Request} request */
+  const save = async request => {
     const attempt = childController(signal);
     replace(
       cancelPlace,
       button("Cancel download", () => attempt.abort(), { small: true, kind: "quiet" }),
     );
     try {
-      await downloadCSV(source, attempt.signal);
+      await downloadCSV({ ...source, request }, attempt.signal);
       toast(`Downloaded the whole result as ${source.fileName}.`);
     } finally {
       attempt.abort();
       replace(cancelPlace);
     }
   };
+  const start = () =>
+    save(source.request).catch(error => {
+      if (!(error instanceof ApiError && error.isViewBehind)) throw error;
+      confirmDialog({
+        title: "Download the last stored rows?",
+        submitLabel: "Download",
+        danger: false,
+        consequences: [withCode(error.message), "The file may lack the latest changes."],
+        done: () => save(withParameters(source.request, { fresh: false })),
+      });
+    });
   return [cancelPlace, button("Download CSV", start, { small: true, icon: "download" })];
 }

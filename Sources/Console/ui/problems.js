@@ -108,8 +108,9 @@ export function actionButton({ kind, action, resource }, done) {
   const words = (isOfCopy ? DISMISS_DIFFERENCES : usualWords) ?? { title: "Fix", done: "Changed" };
   const dismissed = isOfCopy ? "differences" : isOfErasure ? "remaining copies" : "losses";
   const subject = `${resource.type} ${resource.name}`;
-  const send = async () => {
-    for (const { method, path, body } of requests) await call({ method, path, body });
+  /** @param {import("./dialog.js").Send} send */
+  const sendAll = async send => {
+    for (const { method, path, body } of requests) await send({ method, path, body });
   };
   const finish = async () => {
     toast(`${words.done} the ${subject}.`);
@@ -124,8 +125,9 @@ export function actionButton({ kind, action, resource }, done) {
       consequences: [
         words.consequence,
         name === "reset" && resource.type === "query" && "Its output stream receives those results a second time.",
+        name === "reset" && resource.type === "connector" && "Records that it transfers again may be duplicated.",
         name === "delete" && resource.type === "view" && "Its rows are deleted, and everything that reads them stops.",
-        requests.some(({ path }) => path.endsWith("replace=true")) && "All rows of the target table are replaced.",
+        requests.some(({ path }) => path.includes("replace=true")) && "All rows of the target table are replaced.",
         "This cannot be undone.",
         ...requests.map(({ method, path, body }) => [
           "The console sends ",
@@ -133,10 +135,10 @@ export function actionButton({ kind, action, resource }, done) {
           ".",
         ]),
       ],
-      submit: send,
+      submit: (_values, _element, send) => sendAll(send),
       done: finish,
     });
-  return button(words.title, destructive ? confirm : () => send().then(finish), {
+  return button(words.title, destructive ? confirm : () => sendAll(call).then(finish), {
     small: true,
     kind: destructive ? "danger" : undefined,
     label: `${words.title}${name === "create_stream" ? " for" : ""} ${subject}`,
