@@ -92,7 +92,7 @@ groups:
           description: A restore from the bucket would lose recent changes. `millrace problems` gives the cause.
           runbook: docs/monitoring.md#millracetiersnapshotold
       - alert: MillraceErasureOverdue
-        # A cluster needs about eight days with the default retention. Adjust this to the deadline that you promise.
+        # Adjust this to the deadline that you promise.
         expr: max(millrace_erasure_oldest_pending_seconds) > 10 * 86400
         labels: { severity: warning }
         annotations:
