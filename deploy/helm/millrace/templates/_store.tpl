@@ -1,4 +1,4 @@
-{{/* The settings and the access to NATS, which the servers share with the Job that restores a cluster. */}}
+{{/* The settings and the access to NATS and the bucket, which the servers share with the Job that restores a cluster. */}}
 
 {{- define "millrace.storeEnv" }}
 {{- if include "millrace.hasNats" . }}
@@ -50,5 +50,39 @@
   secret: {secretName: {{ $secret.name | quote }}, defaultMode: 0440, items: [{key: {{ $secret.key | quote }}, path: file}]}
 {{- end }}
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The bucket's Secrets by the name of their file, as JSON. An upgrade with --reuse-values can lack `tier`. */}}
+{{- define "millrace.tierFiles" }}
+{{- $files := dict }}
+{{- range $file := list "credentials" "key" "ca" }}
+{{- with get (default dict $.Values.tier) (print $file "Secret") }}
+{{- $_ := set $files $file . }}
+{{- end }}
+{{- end }}
+{{- toJson $files }}
+{{- end }}
+
+{{- define "millrace.tierEnv" }}
+{{- with (default dict .Values.tier).url }}
+- {name: MILLRACE_TIER_URL, value: {{ . | quote }}}
+{{- end }}
+{{- range $file, $_ := include "millrace.tierFiles" . | fromJson }}
+- {name: MILLRACE_TIER_{{ upper $file }}_FILE, value: /etc/millrace/tier-{{ $file }}/file}
+{{- end }}
+{{- end }}
+
+{{/* Kubernetes would not update a file that is mounted with subPath. */}}
+{{- define "millrace.tierMounts" }}
+{{- range $file, $_ := include "millrace.tierFiles" . | fromJson }}
+- {name: tier-{{ $file }}, mountPath: /etc/millrace/tier-{{ $file }}, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{- define "millrace.tierVolumes" }}
+{{- range $file, $secret := include "millrace.tierFiles" . | fromJson }}
+- name: tier-{{ $file }}
+  secret: {secretName: {{ $secret.name | quote }}, defaultMode: 0440, items: [{key: {{ $secret.key | quote }}, path: file}]}
 {{- end }}
 {{- end }}

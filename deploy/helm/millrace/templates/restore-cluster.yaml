@@ -13,6 +13,10 @@ spec:
     metadata:
       {{- include "millrace.jobMetadata" (dict "root" . "component" "restore" "isClient" true) | nindent 6 }}
     spec:
+      {{- /* The servers' account can have the role that gives access to the bucket. */}}
+      {{- with .Values.serviceAccount.name | default (ternary (include "millrace.fullname" .) "" .Values.serviceAccount.create) }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       automountServiceAccountToken: false
       {{- include "millrace.jobPod" (dict "root" .) | nindent 6 }}
       containers:
@@ -21,6 +25,7 @@ spec:
           env:
             - {name: RESTORE, value: {{ .Values.backup.restore | quote }}}
             {{- include "millrace.storeEnv" . | trim | nindent 12 }}
+            {{- include "millrace.tierEnv" . | trim | nindent 12 }}
             {{- include "millrace.settingsEnv" . | trim | nindent 12 }}
           {{- with .Values.extraEnvFrom }}
           envFrom: {{- toYaml . | nindent 12 }}
@@ -29,6 +34,7 @@ spec:
             - {name: backups, mountPath: /backups}
             - {name: keys, mountPath: /etc/millrace/keys, readOnly: true}
             {{- include "millrace.storeMounts" . | trim | nindent 12 }}
+            {{- include "millrace.tierMounts" . | trim | nindent 12 }}
       volumes:
         - {name: backups, persistentVolumeClaim: {claimName: {{ include "millrace.backups" . | quote }}}}
         - name: keys
@@ -37,4 +43,5 @@ spec:
             defaultMode: 0440
             items: [{key: connector.key, path: connector.key}]
         {{- include "millrace.storeVolumes" . | trim | nindent 8 }}
+        {{- include "millrace.tierVolumes" . | trim | nindent 8 }}
 {{- end }}

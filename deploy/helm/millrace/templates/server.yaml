@@ -5,14 +5,6 @@
 {{- $health := dict "port" "http" "scheme" (include "millrace.scheme" . | upper) }}
 {{- $cluster := .Values.cluster.enabled }}
 {{- $restore := and (not $cluster) .Values.backup.restore }}
-{{- /* An upgrade with --reuse-values can lack `tier`. */}}
-{{- $tier := default dict .Values.tier }}
-{{- $tierFiles := dict }}
-{{- range list "credentials" "key" "ca" }}
-{{- if get $tier (print . "Secret") }}
-{{- $_ := set $tierFiles . (get $tier (print . "Secret")) }}
-{{- end }}
-{{- end }}
 {{- $account := .Values.serviceAccount.name }}
 {{- if .Values.serviceAccount.create }}
 {{- $account = default $fullname $account }}
@@ -114,12 +106,7 @@ spec:
             - {name: MILLRACE_TLS_CERT, value: /etc/millrace/tls/tls.crt}
             - {name: MILLRACE_TLS_KEY, value: /etc/millrace/tls/tls.key}
             {{- end }}
-            {{- with $tier.url }}
-            - {name: MILLRACE_TIER_URL, value: {{ . | quote }}}
-            {{- end }}
-            {{- range $file, $_ := $tierFiles }}
-            - {name: MILLRACE_TIER_{{ upper $file }}_FILE, value: /etc/millrace/tier-{{ $file }}/file}
-            {{- end }}
+            {{- include "millrace.tierEnv" . | trim | nindent 12 }}
             {{- include "millrace.settingsEnv" . | trim | nindent 12 }}
           {{- with .Values.extraEnvFrom }}
           envFrom: {{- toYaml . | nindent 12 }}
@@ -169,10 +156,7 @@ spec:
             {{- if $certificate }}
             - {name: tls, mountPath: /etc/millrace/tls, readOnly: true}
             {{- end }}
-            {{- /* Kubernetes would not update a file that is mounted with subPath. */}}
-            {{- range $file, $_ := $tierFiles }}
-            - {name: tier-{{ $file }}, mountPath: /etc/millrace/tier-{{ $file }}, readOnly: true}
-            {{- end }}
+            {{- include "millrace.tierMounts" . | trim | nindent 12 }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -210,10 +194,7 @@ spec:
         {{- with $certificate }}
         - {name: tls, secret: {secretName: {{ . | quote }}, defaultMode: 0440}}
         {{- end }}
-        {{- range $file, $secret := $tierFiles }}
-        - name: tier-{{ $file }}
-          secret: {secretName: {{ $secret.name | quote }}, defaultMode: 0440, items: [{key: {{ $secret.key | quote }}, path: file}]}
-        {{- end }}
+        {{- include "millrace.tierVolumes" . | trim | nindent 8 }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
