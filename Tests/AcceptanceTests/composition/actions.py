@@ -144,6 +144,7 @@ def restore(operator, store_class):
         # A renewal that is still in flight would make the takeover refuse.
         lost.proxy.wait_for_forwarded()
         store.start(TAKE_OVER)
+        operator.graph.replace_restored_tokens()
     backup.churn.check_restored(store.admin)
     backup.churn.remove(store.admin)
 
@@ -162,6 +163,7 @@ def rehearse(operator):
     with store.running("--rehearse"):
         with operator.graph.traffic_lock:
             fork = backup.snapshot.fork(store)
+        fork.replace_restored_tokens()
         for resource in filter(delivers_externally, fork.existing()):
             status = store.admin.get(resource.path)
             assert status["state"] == "paused", f"{resource} runs in a rehearsal: {status}"
@@ -236,6 +238,7 @@ def take_over(operator):
         operator.note_cursors()
         operator.rewind(store, backup)
         store.start(FORCE)
+        operator.graph.replace_restored_tokens()
     wait_until_fenced(former)
     former.proxy.requests.clear()
     clear_out(operator, former, is_fenced=True)
@@ -279,7 +282,7 @@ def recover_uploads(operator):
     for store_id in store_ids:
         store = operator.new_store(ServerStore)
         operator.graph.trace(f"  restore the uploads of {store_id} to {store}")
-        store.restore("--from", bucket.url, "--snapshot", store_id, *bucket.access_flags)
+        store.restore_uploads(store_id)
         with store.running("--rehearse"):
             exported.update(ledger.read(store.admin))
         assert not store.bucket_changes(), "The rehearsal changed the bucket"
@@ -300,7 +303,12 @@ def erase(operator):
 
 def upgrade(operator):
     store = operator.store
-    store.upgrade()
+
+    def revoke_token():
+        store.choose_node(operator.rng)
+        operator.graph.tenants[0].revoke_token()
+
+    store.upgrade(while_mixed=revoke_token)
     wait_until(
         lambda: store.admin.get("/v1/cluster")["format"], "the migration of the store",
         accept=lambda state: state["version"] == state["latest"])

@@ -41,6 +41,16 @@ class Deployment:
     def __init__(self, bucket):
         self.admin, self.bucket = Client(self), bucket
 
+    @property
+    def is_upgraded(self):
+        """Whether every process runs the current release."""
+        return self.binary == BINARY
+
+    @property
+    def is_node_upgraded(self):
+        """Whether the process at `port` runs the current release."""
+        return self.is_upgraded
+
     def enable_authentication(self):
         self.admin.secret = self.admin.call("PUT", "/v1/tokens/root", {"scopes": ["admin"]}).json["secret"]
         self.wait_for_token(self.admin, "root")
@@ -124,7 +134,7 @@ class SingleServer(Deployment):
         self.server.kill()
         self.server.directory.joinpath("data").rename(old := self.disk / "old")
         shutil.rmtree(old, ignore_errors=True)
-        self.cli("restore", self.directory / "backup.tar", "--data", self.disk / "data")
+        self.cli("restore", self.directory / "backup.tar", "--data", self.disk / "data", *self.bucket.flags)
 
 
 class ThreeNodes(Deployment):

@@ -66,6 +66,10 @@ class Graph:
             tenant.deployment, tenant.admin = deployment, deployment.admin
             tenant.client = Client(deployment, tenant.client.secret)
 
+    def replace_restored_tokens(self):
+        for tenant in self.tenants:
+            tenant.replace_restored_token()
+
     def add_stream(self, tenant, depth):
         self.streams.append(Stream(self, tenant, depth))
         return self.streams[-1]

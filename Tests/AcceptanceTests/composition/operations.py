@@ -2,7 +2,6 @@
 
 import random
 
-from support.server import BINARY
 from support.tiered import COLD
 
 from . import actions, events
@@ -43,7 +42,7 @@ def build(graph):
 
 def draw_actions(operator, rng, is_cluster_run):
     """Yields actions from a shuffled deck, so that a run repeats one only if no unused action is possible."""
-    if operator.store.binary != BINARY:
+    if not operator.store.is_upgraded:
         # The other actions create stores of the current release.
         yield from rng.sample([actions.erase, actions.back_up], 2)
         yield actions.upgrade
@@ -90,12 +89,12 @@ def play_operations(graph, rounds):
                 apply_under_load(graph, number, planner.choice(changes), graph)
                 check_and_recover(graph)
             action = next(plan)
-            if number == rounds and operator.backups and not operator.created and operator.store.binary == BINARY:
+            if number == rounds and operator.backups and not operator.created and operator.store.is_upgraded:
                 # Even a short run must use its backup.
                 action = actions.restore_to_cluster if is_cluster_run else actions.restore_to_directory
             apply_under_load(graph, number, action, operator)
             operator.check()
-        if operator.store.binary == BINARY:
+        if operator.store.is_upgraded:
             # Every run erases a key in the store that its actions have left.
             apply_under_load(graph, rounds + 1, actions.erase, operator)
             operator.check()

@@ -13,7 +13,7 @@ class Snapshot:
             resource.before_backup()
         self.graph, self.parts = graph, parts_of(graph)
         self.external = [graph.deployment]
-        self.external += [getattr(resource, name) for resource in graph.resources for name in resource.external]
+        self.external += [getattr(part, name) for part in (*graph.tenants, *graph.resources) for name in part.external]
         self.states = self._copy([vars(part) for part in self.parts], graph)
 
     def rewind(self, graph, deployment):

@@ -27,6 +27,13 @@ class Store:
     def set_flag(self, name, value):
         self.flags[self.flags.index(name) + 1] = value
 
+    @property
+    def bucket_flags(self):
+        """Lets a command reach the bucket through this store's proxy."""
+        flags = list(self.bucket.access_flags)
+        flags[flags.index("--tier-endpoint") + 1] = self.flags[self.flags.index("--tier-endpoint") + 1]
+        return flags
+
     def bucket_changes(self):
         return [(call.method, call.name) for call in self.proxy.requests if call.method != "GET"]
 
@@ -80,13 +87,17 @@ class ServerStore(Store, SingleServer):
     def power_off(self):
         self.server.kill()
 
-    def restore(self, *source):
-        self.cli("restore", *source, "--data", self.data)
+    def restore(self, archive):
+        self.cli("restore", archive, "--data", self.data, "--tier-url", self.bucket.url, *self.bucket_flags)
+
+    def restore_uploads(self, store_id):
+        self.cli("restore", "--from", self.bucket.url, "--snapshot", store_id, "--data", self.data, *self.bucket_flags)
 
     def copy_from(self, source):
         shutil.copytree(source.data, self.data)
 
-    def upgrade(self):
+    def upgrade(self, while_mixed):
+        """A single server has no time of mixed releases."""
         self.stop()
         self.binary = BINARY
         self.start()
@@ -124,7 +135,7 @@ class ClusterStore(Store, ThreeNodes):
         self.cluster.kill()
 
     def restore(self, archive):
-        self._fill("restore", archive, "--scratch", self.directory)
+        self._fill("restore", archive, "--scratch", self.directory, "--tier-url", self.bucket.url, *self.bucket_flags)
 
     def copy_from(self, source):
         self._fill("migrate", "--from", f"file:{source.data}")
@@ -140,8 +151,15 @@ class ClusterStore(Store, ThreeNodes):
         yield
         self.restart(node)
 
-    def upgrade(self):
-        self.binary = BINARY
+    @property
+    def is_node_upgraded(self):
+        return any(node.port == self.port and node.binary == BINARY for node in self.nodes)
+
+    def upgrade(self, while_mixed):
+        """Calls `while_mixed` after each node but the last."""
         for node in self.cluster.nodes:
             with self.stopped(node):
                 node.binary = BINARY
+            if node is not self.cluster.nodes[-1]:
+                while_mixed()
+        self.binary = BINARY

@@ -1,5 +1,6 @@
 """A tenant: its token, its quotas, and the check that it stays within them."""
 
+import itertools
 import time
 
 from .client import Client, wait_until
@@ -14,21 +15,25 @@ SCOPES = ("streams:read", "streams:append", "streams:manage", "subscriptions:con
 class Tenant:
     """Owns the names that start with `NAME.`. The count limits start low, so most creations reach them first."""
 
+    external = ("token_numbers", "revoked_tokens")
+    """The attributes that restoring a backup does not rewind."""
+
     def __init__(self, name, deployment):
         self.name, self.deployment = name, deployment
         self.admin = deployment.admin
         self.limits = {"streams": 1, "queries": 1, "stored_bytes": AMPLE_BYTES}
         self.bytes_ceiling = AMPLE_BYTES
         self.sizes = [(time.monotonic(), 0)]
-        self.tokens_issued = 0
+        self.token_numbers = itertools.count(1)
+        self.revoked_tokens = set()
+        """The tokens in the erasure list, which a restored store must reject too."""
         self.issue_token()
 
     def __str__(self):
         return f"tenant {self.name}"
 
     def issue_token(self):
-        self.tokens_issued += 1
-        self.token = f"{self.name}-{self.tokens_issued}"
+        self.token = f"{self.name}-{next(self.token_numbers)}"
         scopes = [f"{scope}:{self.name}.*" for scope in SCOPES] + ["connectors:admin", "sql:run"]
         response = self.admin.call("PUT", f"/v1/tokens/{self.token}", {"scopes": scopes, "limits": self._limits()})
         client = Client(self.deployment, response.json["secret"])
@@ -86,12 +91,26 @@ class Tenant:
         self.bytes_ceiling = AMPLE_BYTES
 
     def revoke_token(self):
+        """Webhooks and destinations keep running. Release 0.4.0 never pauses them, and has no `hand_over_to`."""
         revoked, client = self.token, self.client
         self.issue_token()
-        self.admin.call("DELETE", f"/v1/tokens/{revoked}", expect=(204, 404))
+        query = f"?hand_over_to={self.token}" if self.deployment.is_node_upgraded else ""
+        response = self.admin.call("DELETE", f"/v1/tokens/{revoked}{query}", expect=(200, 204, 404))
+        assert response.status != 200 or "handed_over" in response.json, response
+        if self.deployment.is_upgraded:
+            self.revoked_tokens.add(revoked)
+        self._wait_until_rejected(client, revoked)
+
+    def replace_restored_token(self):
+        """Issues a new token if the backup's one has been revoked since, because a restore repeats revocations."""
+        if self.token in self.revoked_tokens:
+            self._wait_until_rejected(self.client, self.token)
+            self.issue_token()
+
+    def _wait_until_rejected(self, client, token):
         wait_until(
             lambda: all(client.send("GET", "/v1/streams", port=port).status == 401 for port in self.deployment.ports),
-            f"every node to reject the token {revoked}")
+            f"every node to reject the token {token}")
 
     def check_counts(self):
         for name, count in self.counts().items():
