@@ -181,6 +181,7 @@ final class Server: Sendable {
     } catch {
       throw StartFailure(error, data: directory)
     }
+    StartsFile.recordStart(in: directory, engine, logger: logger)
   }
 
   private static func makeConnectors(

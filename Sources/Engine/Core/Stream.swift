@@ -3,8 +3,13 @@ import Wire
 
 /// The configuration of a stream.
 package struct StreamSpec: Sendable, Equatable {
+  /// How long a table keeps its history and a view its changes, unless a request chooses an age.
+  package static let defaultHistoryAge = Duration.seconds(7 * 86_400)
+
   package var shardCount: Int
   package var retention: Retention
+  /// Whether a request has chosen an age that equals `defaultHistoryAge`.
+  package var hasChosenDefaultAge = false
   package var labels: [String: String]
   package var limits: Limits
   package var lifecycle = StreamLifecycle()
@@ -15,7 +20,7 @@ package struct StreamSpec: Sendable, Equatable {
   /// Nil unless a source has declared them.
   package var columns: StreamColumns?
   package init(
-    shardCount: Int = 1, retention: Retention = Retention(age: .seconds(7 * 86_400), bytes: nil),
+    shardCount: Int = 1, retention: Retention = Retention(age: nil, bytes: nil),
     labels: [String: String] = [:], limits: Limits = [:]
   ) {
     self.shardCount = shardCount
@@ -136,6 +141,14 @@ package final class Stream: Sendable {
 
   /// The view or table whose rows the stream's records add up to.
   package var rows: ContinuousQuery? { view ?? table }
+
+  /// Whether no request has chosen the retention's age, which then deletes only records that no reader needs.
+  package var hasDefaultAge: Bool {
+    rows != nil && spec.retention.age == StreamSpec.defaultHistoryAge && !spec.hasChosenDefaultAge
+  }
+
+  /// The age at which records are deleted even if a reader needs them.
+  package var chosenAge: Duration? { hasDefaultAge ? nil : spec.retention.age }
 
   package var version: EntryVersion {
     EntryVersion(incarnation: incarnation, revision: revision)

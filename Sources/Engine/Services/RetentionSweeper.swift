@@ -1,9 +1,19 @@
 // Periodically trims the records that have exceeded their stream's retention.
 import EngineCore
+import Synchronization
 import Wire
 
 /// Each lane has one sweeper for its shards. A sweep covers the streams and then the connector logs.
 package struct RetentionSweeper: Sendable {
+  /// When the readers of a shard may be asked again, after they have held its default age back.
+  private final class Holds: Sendable {
+    let ends = Mutex<[ShardID: Duration]>([:])
+  }
+
+  /// Asking loads every subscription of the stream, and a reader can stay away for weeks.
+  private static let holdTime = Duration.seconds(600)
+
+  private let holds = Holds()
   private weak let engine: Engine?
   private let lane: any Executor
 
@@ -15,6 +25,8 @@ package struct RetentionSweeper: Sendable {
   /// Schedules the next sweep. Sweeps do not overlap, and end when the Engine stops.
   package func schedule() {
     guard let engine else { return }
+    let now = engine.services.time.monotonic
+    holds.ends.withLock { $0 = $0.filter { $0.value > now } }
     // Sweeping 100,000 streams at every interval would take a twentieth of a core on each node.
     let factor = 1 + engine.catalog.streams.count / 25_000
     lane.schedule(after: engine.settings.retentionInterval * factor) { sweepStreams(after: nil) }
@@ -53,19 +65,42 @@ package struct RetentionSweeper: Sendable {
     var opened = 0
     for shard in stream.shards
     where shard.executor === lane && !shard.isRemoved && engine.home(of: shard) == .here {
-      let policy = stream.spec.retention.share(of: stream.shards.count)
+      var policy = stream.spec.retention.share(of: stream.shards.count)
+      let chosen = Retention(age: stream.chosenAge, bytes: policy.bytes)
+      if policy != chosen, holds.ends.withLock({ $0[shard.id] != nil }) { policy = chosen }
       guard expired(shard, policy, engine) != nil else { continue }
       let owner = engine.owner(of: shard)
       if engine.isClustered, !owner.isOpen { opened += 1 }
-      owner.whenOpen { result in
+      owner.whenOpen { [policy] result in
         // What the store knew of a closed shard may have been outdated.
         guard result.failure == nil, let before = expired(shard, policy, engine) else { return }
         engine.findTrimLimit(of: shard, in: stream, on: lane) { limit in
-          trim(shard, before: min(before, limit), engine)
+          let before = min(before, limit)
+          let certain = policy == chosen ? before : expired(shard, chosen, engine) ?? .zero
+          trim(shard, before: min(before, certain), engine)
+          if before > max(certain, shard.earliest) {
+            trimUnneeded(shard, of: stream, before: before, engine)
+          }
         }
       }
     }
     return opened
+  }
+
+  /// Trims the records before `end` that no subscription, destination, query or view needs.
+  private func trimUnneeded(_ shard: Shard, of stream: Stream, before end: Offset, _ engine: Engine)
+  {
+    let recheckAt = engine.services.time.monotonic + Self.holdTime
+    holds.ends.withLock { $0[shard.id] = recheckAt }
+    // Another node may have just created a reader.
+    engine.refreshCatalog(on: lane) { error in
+      guard error == nil else { return }
+      PendingWorkCall(engine).askReaders(of: stream, on: lane) { answers in
+        let before = answers.reduce(end) { min($0, $1.work.firstNeeded(in: shard)) }
+        if before == end { holds.ends.withLock { $0[shard.id] = nil } }
+        trim(shard, before: before, engine)
+      }
+    }
   }
 
   private func trim(_ shard: Shard, before: Offset, _ engine: Engine) {

@@ -24,9 +24,27 @@ extension ActiveSubscription {
     // Dropped records could still be replayed, and their report would disappear with the subscription.
     let failures = spec.isDeletedWithStream ? owner.stats.failures : nil
     let dropped = failures.map { $0.wasLastDropped ? $0.count : 0 } ?? 0
-    return PendingWork(
+    var work = PendingWork(
       records: max(unsettled, summary.deadLettersWaiting) + dropped,
       isInProgress: isSending || summary.inFlight > 0 || summary.deadLettersWaiting > 0,
       position: summary.cursors.prefix(session.stream.shards.count).map(\.floor))
+    for replay in summary.cursors where replay.end != nil {
+      work.need(replay.floor, inShard: replay.shardIndex)
+    }
+    let history = session.dispatcher.history
+    for (shard, failed) in zip(session.stream.shards, history.failed)
+    where history.total != spec.dismissed.failed {
+      guard let first = failed.ranges.first(where: { $0.upperBound > shard.earliest }) else {
+        continue
+      }
+      work.need(first.lowerBound, inShard: shard.index)
+    }
+    return work
+  }
+}
+
+extension PendingWork {
+  fileprivate mutating func need(_ offset: Offset, inShard index: Int) {
+    if let known = neededFrom?[index] { neededFrom?[index] = min(known, offset) }
   }
 }

@@ -5,11 +5,13 @@ import Wire
 
 extension Request {
   /// How long a node may need after a stall to read the requests that waited in its sockets.
-  private static let backlogTime = Duration.seconds(5)
+  fileprivate static let backlogTime = Duration.seconds(5)
 
-  /// Whether the request is an administrative one that may have been sent before or during a stall of this node.
+  /// Whether the request is an append or an administrative one, and may have been sent before or during a stall of
+  /// this node. The events of an inbox do not count, because their senders may never retry.
   var mayHaveWaitedThroughStall: Bool {
-    route?.isAdministrative == true && engine.hasStalled(since: arrivalTime - Self.backlogTime)
+    guard let route, route.isAdministrative || route.needs == .appendToStreams else { return false }
+    return engine.hasStalled(since: arrivalTime - Self.backlogTime)
   }
 
   /// Call this immediately before the request takes effect.
@@ -24,5 +26,12 @@ extension Request {
       .catalogFailed,
       "The client closed its connection while this node was stalled, so the request may be "
         + "outdated. Nothing was changed; retry the request.")
+  }
+}
+
+extension GatewayLoop {
+  /// Whether a request that is read now may have waited in its socket through a stall of this node.
+  package var isReadingBacklog: Bool {
+    engine.isClustered && engine.hasStalled(since: gateway.clock.monotonic - Request.backlogTime)
   }
 }

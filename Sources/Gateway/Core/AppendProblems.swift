@@ -98,7 +98,7 @@ extension Problem {
 
   private static let idempotencyFull = Problem(
     .idempotencyFull,
-    "The shard has reached its limit on idempotency keys. A key expires ten minutes "
+    "The shard has reached its limit on idempotency keys. A key makes room ten minutes "
       + "after its request. Retry later, or raise --idempotency-keys-max."
   )
 

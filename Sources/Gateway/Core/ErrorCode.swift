@@ -54,6 +54,7 @@ package enum ErrorCode: String, CaseIterable, Sendable {
   case catalogFailed = "catalog_failed"
   case streamReplaced = "stream_replaced"
   case streamInUse = "stream_in_use"
+  case forceRequired = "force_required"
   case streamClosed = "stream_closed"
   case contentTypeMismatch = "content_type_mismatch"
   case staleStreamSeq = "stale_stream_seq"
@@ -202,6 +203,7 @@ extension ErrorCode {
     case .catalogFailed: Row(503, "Metadata catalog unavailable", retryable: true)
     case .streamReplaced: Row(410, "Stream was deleted or recreated")
     case .streamInUse: Row(409, "Stream is in use")
+    case .forceRequired: Row(409, "Request would lose or duplicate data")
     case .streamClosed: Row(409, "Stream is closed")
     case .contentTypeMismatch: Row(409, "Content type does not match the stream")
     case .staleStreamSeq: Row(409, "Stream-Seq is not greater than the previous one")

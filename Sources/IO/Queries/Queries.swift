@@ -19,6 +19,10 @@ package final class Queries: Sendable {
   /// Records in the catalog that a table has missed records.
   package typealias GapReport = @Sendable (Stream, any Executor) -> Void
   let reportGap: GapReport
+  /// Gives a query a dead-letter stream, and replies on any thread with the error, if there is one.
+  package typealias RejectionKeeping =
+    @Sendable (ContinuousQuery, any Executor, @escaping @Sendable (CatalogError?) -> Void) -> Void
+  let keepRejections: RejectionKeeping
   /// Creates the driver of a runner's erasures, and returns the function that wakes it.
   package typealias ErasureDriving = @Sendable (QueryRunner, Queries) -> () -> Void
   let driveErasures: ErasureDriving
@@ -34,7 +38,8 @@ package final class Queries: Sendable {
   package init(
     engine: Engine, runner: any ContinuousRunner, clock: any TimeSource,
     tuning: QueryTuning = QueryTuning(), adoptReplacement: @escaping Adoption,
-    reportGap: @escaping GapReport, driveErasures: @escaping ErasureDriving,
+    reportGap: @escaping GapReport, keepRejections: @escaping RejectionKeeping,
+    driveErasures: @escaping ErasureDriving,
     warn: @escaping @Sendable (String) -> Void
   ) {
     services = QueryServices(
@@ -42,6 +47,7 @@ package final class Queries: Sendable {
     placement = QueryPlacement(services)
     self.adoptReplacement = adoptReplacement
     self.reportGap = reportGap
+    self.keepRejections = keepRejections
     self.driveErasures = driveErasures
     services.owner.queries = self
   }
@@ -356,6 +362,7 @@ package final class Queries: Sendable {
         placement.rows(of: view, request, isFresh: true, on: executor) { result in
           guard case .success(var page) = result else { return reply(result) }
           page.hasStoppedUpstream = outcome.hasStoppedQuery
+          page.hasUpstreamBacklog = outcome.hasBacklog
           reply(.success(page))
         }
       }.start()

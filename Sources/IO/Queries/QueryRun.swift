@@ -205,8 +205,9 @@ final class QueryRun {
   }
 
   private var output: Stream? { engine.output(of: query) }
-  /// Any stream with the name will do, because no state depends on earlier dead letters.
+  /// Any stream with the name in the settings will do, because no state depends on earlier dead letters.
   private var deadLetters: Stream? {
+    if let use = query.spec.rejectedStream { return engine.stream(of: use) }
     let stream = query.spec.deadLetter.flatMap { engine.stream(named: $0.name) }
     return stream?.view == nil ? stream : nil
   }
@@ -418,7 +419,7 @@ final class QueryRun {
   private func outputs() throws(QueryFailure) -> (output: Stream, deadLetters: Stream?) {
     guard let output else { throw .deleted(query.spec.into?.name ?? query.name, role: "output") }
     let deadLetters = deadLetters
-    if deadLetters == nil, let use = query.spec.deadLetter {
+    if deadLetters == nil, query.spec.rejectedStream == nil, let use = query.spec.deadLetter {
       throw .deletedDeadLetters(use.name)
     }
     guard deadLetters?.incarnation == claimedDeadLetters?.incarnation else {
@@ -489,6 +490,16 @@ final class QueryRun {
       var frames = makeFrames()
     else { return }
     let (output, deadLetters) = try outputs()
+    if deadLetters == nil, plan?.usesEventTime == true, !result.rejected.isEmpty {
+      // The change of the catalog starts another run, which repeats this step.
+      services.owner.queries?.keepRejections(
+        query, executor,
+        resume { (run, error: CatalogError?) in
+          guard let error else { return }
+          run.fail(.temporary("The stream for rejected records cannot be created: \(error)."))
+        })
+      return
+    }
     let counts = QueryCounts(recordsIn: source.advance(result), result)
     lastLookupRecords = step.batches.reduce(0) { count, batch in
       let range = batch.records.range

@@ -18,9 +18,6 @@ package final class QueryRunner {
   /// After a retraction has failed, ordinary steps run for this long, because their records may remove the cause.
   private static let retractionPauses = Backoff(from: .milliseconds(500), upTo: .seconds(30))
   static let statementChanged = RowsFailure.interrupted("The view's statement has just changed.")
-  private static let withheld = RowsFailure.stopped(
-    "The rows are withheld until the view has applied an erasure. Repair or resume the view and "
-      + "the views that it reads.")
 
   package private(set) var query: ContinuousQuery
   let reads: RowReads
@@ -108,6 +105,7 @@ package final class QueryRunner {
     // The tails of waiting reads belong to the inputs of the previous statement.
     if now.statementNumber != query.statementNumber { reads.failAll(Self.statementChanged) }
     let (hasNewFile, erasures) = (now.stateName != query.stateName, query.spec.erasures)
+    let hasNewDeadLetters = now.spec.deadLetter != query.spec.deadLetter
     query = now
     if now.spec.erasures != erasures { erasuresChanged() }
     guard isReset || isChanged else {
@@ -115,7 +113,7 @@ package final class QueryRunner {
       // An erasure does not wait for the next retry.
       let pending = now.spec.erasures.pending
       let mustRetract = pending != erasures.pending && pending.contains { $0.retraction == nil }
-      if hasNewFile || run == nil && mustRetract {
+      if hasNewFile || hasNewDeadLetters || run == nil && mustRetract {
         if let run { skip = run.skip }
         return start()
       }
@@ -456,7 +454,7 @@ package final class QueryRunner {
   private func serveReads() {
     guard readHold == nil else { return }
     guard !hasErasedRows else {
-      if isErasureStuck || engine.hasStuckInput(query) { reads.failAll(Self.withheld) }
+      if isErasureStuck || engine.hasStuckInput(query) { reads.failAll(.withheld) }
       return
     }
     let (stop, state) = (standstill, status.state)

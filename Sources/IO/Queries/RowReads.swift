@@ -14,6 +14,8 @@ package struct ViewRows: Sendable {
   package var state = QueryStatus.State.running
   /// Whether a query or view that feeds this one is stopped. Only a fresh read finds that out.
   package var hasStoppedUpstream = false
+  /// Whether that query or view has unprocessed records.
+  package var hasUpstreamBacklog = false
   /// The result of `Queries.findWarnings`.
   package internal(set) var inputWarnings: [String] = []
 
@@ -45,6 +47,10 @@ package enum RowsFailure: Error, Sendable, Equatable {
   case unavailable(String)
   /// The view is moving or restarting. `QueryPlacement` repeats the read for a while, and then reports `unavailable`.
   case interrupted(String)
+
+  package static let withheld = RowsFailure.stopped(
+    "The rows are withheld until the view has applied an erasure. Repair or resume the view and "
+      + "the views that it reads.")
 
   /// One or more complete sentences.
   package var message: String {

@@ -216,7 +216,7 @@ extension ContinuousQuery {
     return zip(currentInputs, isLookup).map { $1 ? nil : $0.stream }
   }
 
-  var usesEventTime: Bool {
+  package var usesEventTime: Bool {
     spec.settings["window"] != nil
       || drivingInputs.dropFirst().contains { $0 != nil } && kind == .query
   }

@@ -16,7 +16,7 @@ public struct CheckpointChange: Sendable {
   package var movedKeys: [(shard: ShardID, keys: ShardKeys)] = []
   /// All commit groups up to this sequence number are in segments.
   public var logSequence: UInt64 = 0
-  /// Idempotency keys older than this are deleted.
+  /// Idempotency keys older than this are deleted, except for those of the `KeyAllowance`.
   public var keysSince = Timestamp(milliseconds: .min)
   /// Producer entries older than this are deleted.
   public var producersSince = Timestamp(milliseconds: .min)

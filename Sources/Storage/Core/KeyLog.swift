@@ -87,13 +87,22 @@ package struct KeyLog: Sendable {
     (oldest, newest) = (oldest.map { min($0, now) }, now)
   }
 
+  /// Like `expire(before:)`, but the last `allowance` entries stay for `KeyAllowance.keptMax` longer.
+  package mutating func expire(before horizon: Timestamp, allowance: Int) {
+    guard let oldest, oldest < horizon else { return }
+    expire(before: horizon.earlier(by: KeyAllowance.keptMax))
+    expire(before: horizon, keeping: allowance)
+  }
+
   /// Removes the leading entries that are older than `horizon`. Very many entries need several calls.
-  package mutating func expire(before horizon: Timestamp) {
+  package mutating func expire(before horizon: Timestamp, keeping keptCount: Int = 0) {
     var blocksLeft = Self.blocksExpiredAtOnce
-    while let time = oldest, time < horizon, blocksLeft > 0 {
+    while let time = oldest, time < horizon, count > keptCount, blocksLeft > 0 {
       let slot = slot(of: numbers.lowerBound)
       let blockEnd = base + (slot + 1) * KeyBlock.capacity
-      let next = slots[slot]!.newest < horizon ? blockEnd : numbers.lowerBound + 1
+      let next =
+        slots[slot]!.newest < horizon
+        ? min(blockEnd, numbers.upperBound - keptCount) : numbers.lowerBound + 1
       guard next < numbers.upperBound else { return removeAll() }
       numbers = next..<numbers.upperBound
       oldest = self[next].timestamp

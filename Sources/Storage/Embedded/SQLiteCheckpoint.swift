@@ -1,12 +1,14 @@
 // The SQLite implementation of `CheckpointStore`.
 import NIOCore
 import StorageCore
+import Synchronization
 import Wire
 
 package final class SQLiteCheckpoint: CheckpointStore {
   /// The number of batches per producer and shard that can be deduplicated.
   private static let producerStampsKept = 5
   package let database: SQLiteDatabase
+  private let keySurplus = Mutex(KeySurplus())
   private var keyTables: SQLiteKeyTables { SQLiteKeyTables(database: database) }
 
   /// Opens or creates the database. The first commit creates the tables, so a file without them reveals that the
@@ -149,7 +151,9 @@ package final class SQLiteCheckpoint: CheckpointStore {
       try write(change.shards)
       try write(change.segments)
       try write(change.stamps)
-      try keyTables.write(Self.keys(in: change))
+      let keys = Self.keys(in: change)
+      try keyTables.write(keys)
+      for (shard, keys) in keys { keySurplus.withLock { $0.add(keys.requests, of: shard) } }
       try deleteExpired(change)
       let lane = try database.prepare("INSERT OR REPLACE INTO lane VALUES (1, ?)")
       try lane.bind(.unsigned(change.logSequence))
@@ -258,7 +262,8 @@ package final class SQLiteCheckpoint: CheckpointStore {
   }
 
   private func deleteExpired(_ change: CheckpointChange) throws(MetaError) {
-    try keyTables.delete(before: change.keysSince)
+    try keyTables.delete(
+      before: change.keysSince, surplus: keySurplus.withLock { $0.take(before: change.keysSince) })
     let producers = try database.prepare("DELETE FROM producers WHERE timestamp < ?")
     try producers.bind(.integer(change.producersSince.milliseconds))
     try producers.run()

@@ -145,11 +145,19 @@ struct SQLiteKeyTables {
     ]
   }
 
-  func delete(before time: Timestamp) throws(MetaError) {
+  /// Deletes the keys that are too old for any allowance, and the earlier ones of `surplus` that have had their minimum time.
+  func delete(before time: Timestamp, surplus: [(shard: ShardID, end: Offset)]) throws(MetaError) {
     for table in ["keys", "key_blocks"] {
       let delete = try database.prepare("DELETE FROM \(table) WHERE timestamp < ?")
-      try delete.bind(.integer(time.milliseconds))
+      try delete.bind(.integer(time.earlier(by: KeyAllowance.keptMax).milliseconds))
       try delete.run()
+      let thin = try database.prepare(
+        "DELETE FROM \(table) WHERE shard = ? AND start < ? AND +timestamp < ?")
+      for (shard, end) in surplus {
+        try thin.bind(
+          .unsigned(shard.rawValue), .unsigned(end.rawValue), .integer(time.milliseconds))
+        try thin.run()
+      }
     }
   }
 

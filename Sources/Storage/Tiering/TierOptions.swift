@@ -31,7 +31,7 @@ package struct TierOptions: Sendable {
   /// The longest time that a record waits for its upload.
   package var uploadInterval = Duration.seconds(3600)
   /// How long the objects of trimmed and deleted records are kept at least, so that backups stay readable.
-  package var deleteAfter = Duration.seconds(86_400)
+  package var deleteAfter = Duration.seconds(30 * 86_400)
   package var cacheBytes = 64 << 20
   /// How often each tiered shard is checked for work.
   package var checkInterval = Duration.seconds(1)

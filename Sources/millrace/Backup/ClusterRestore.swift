@@ -17,7 +17,9 @@ extension RestoreCommand {
       if !quiet { Console.error("Unpacking and verifying the archive in \(scratch.data).\n") }
       let unpacked = try unpack(archive, to: scratch.data)
       try await migrate(scratch.data)
-      if let verification = verify(scratch.data), verification.isDamaged {
+      let verification = verify(scratch.data)
+      try await checkBucket(of: verification, lists, in: scratch.data)
+      if let verification, verification.isDamaged {
         throw MigrationFailure(
           "the backup contains corrupt data.\n"
             + InspectionText.text(verification, of: scratch.data).dropLast(),

@@ -25,6 +25,9 @@ struct RestoreCommand: AsyncParsableCommand {
       The command then verifies the restored data. If the data was already corrupt when the backup \
       was taken, the command lists the corruption and keeps DIR.
 
+      If the backup has tiered streams, pass the server's --tier-* settings. The command checks that \
+      the bucket still has their records, and restores nothing otherwise.
+
       The command repeats the erasures that were made after the backup. It finds them in the file \
       given with --erasure-list, and in the bucket if you pass the server's --tier-* settings.
 
@@ -62,6 +65,8 @@ struct RestoreCommand: AsyncParsableCommand {
     help: ArgumentHelp(
       "File from `millrace erasures export`, whose erasures are applied.", valueName: "FILE"))
   var erasureList: String?
+  @Flag(help: "Restore an archive even if its tiered records are not found in the bucket.")
+  var force = false
   @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
   @Option(
     help: ArgumentHelp(
@@ -121,6 +126,8 @@ struct RestoreCommand: AsyncParsableCommand {
     let lists = try openErasureLists()
     let unpacked = try unpack(archive, to: data)
     try await migrate(data)
+    let verification = verify(data)
+    try await checkBucket(of: verification, lists, in: data)
     let erasures = try await apply(lists, to: data, isForCluster: false)
     Console.output(
       """
@@ -131,11 +138,11 @@ struct RestoreCommand: AsyncParsableCommand {
       \(erasures.text)
 
       """)
-    guard let verification = verify(data) else { return }
+    guard let verification else { return }
     if verification.tieredRecords > 0 {
       Console.output(
         """
-        \(verification.tieredRecords) records are in the bucket, and were not checked. Pass the \
+        \(verification.tieredRecords) records are in the bucket, and were not downloaded. Pass the \
         original --tier-* settings to `verify` and `serve`. Add --tier-take-over to replace the \
         old server, or --rehearse for a trial.
 
@@ -148,6 +155,32 @@ struct RestoreCommand: AsyncParsableCommand {
       intact records. Use an earlier backup if you have one.
       \(InspectionText.text(verification, of: data).dropLast())
       """)
+  }
+
+  /// Empties the directory and fails, unless the bucket has the records that the backup refers to.
+  func checkBucket(of verification: StoreVerification?, _ lists: RestoredErasures, in data: String)
+    async throws
+  {
+    guard !force, let verification, verification.tieredRecords > 0 else { return }
+    let subject = "the backup refers to \(verification.tieredRecords) records in a bucket"
+    var reason =
+      lists.bucketFailure.map { "\(subject), which cannot be used: \($0)" }
+      ?? "\(subject). Pass the server's --tier-* settings, so that they can be checked."
+    if let bucket = lists.bucket?.reader {
+      do {
+        let missing = try await verification.countMissingRecords(in: bucket)
+        guard missing > 0 else { return }
+        reason =
+          "\(subject), which lacks \(missing) of them. Objects are deleted --tier-delete-after "
+          + "their trim or deletion, so use a more recent backup, or check --tier-url."
+      } catch {
+        reason = "\(subject), which cannot be read: \(error)"
+      }
+    }
+    try? RestoredDirectory(data).clear()
+    throw failure(
+      "\(reason)\nNothing was restored. To restore the backup although those records may be "
+        + "unreadable, add --force.")
   }
 
   func unpack(_ archive: String, to data: String) throws -> (

@@ -124,7 +124,7 @@ struct Configuration: Sendable, Equatable {
     .bytes(
       "body-bytes-max", "Maximum size of a request body after decompression.", \.bodyBytesMax,
       in: 1...64 << 20))
-  var bodyBytesMax: Int = 16 << 20
+  var bodyBytesMax: Int = 25 << 20
   @Declared(
     .count(
       "batch-records-max", "Maximum number of records in one append request.", \.batchRecordsMax,
@@ -159,8 +159,8 @@ struct Configuration: Sendable, Equatable {
     .count(
       "idempotency-keys-max",
       """
-      Maximum number of idempotency keys stored per shard. Each key is kept for ten minutes. \
-      Defaults to 1000000, plus up to 15000000 that all shards share.
+      Maximum number of idempotency keys stored per shard. Each key is kept for at least ten \
+      minutes. Defaults to 1000000, plus up to 15000000 that all shards share.
       """,
       \.idempotencyKeysMax, in: 1...100_000_000))
   var idempotencyKeysMax: Int? = nil

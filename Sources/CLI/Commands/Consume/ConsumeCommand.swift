@@ -14,8 +14,9 @@ struct ConsumeCommand: ClientCommand {
         millrace consume images --exec 'cat > "$MILLRACE_OFFSET.png"' --parallel 8
         millrace consume billing --exec './handle.sh' --until-empty
 
-      Without --exec, each record is printed and then acknowledged. The command exits when its \
-      stream is closed and all records are settled.
+      Without --exec, each record is printed and then acknowledged. Into a pipe, that requires \
+      --ack, because the next program may not read all of them. The command exits when its stream \
+      is closed and all records are settled.
 
       A filter belongs to the subscription. With --stream, --where and --select create the \
       subscription with that filter. An existing subscription must already have it.
@@ -79,6 +80,8 @@ struct ConsumeCommand: ClientCommand {
     name: [.short, .long], help: ArgumentHelp("Exit after this many records.", valueName: "N"))
   var limit: Int?
   @Flag(help: "Exit when the subscription has no backlog.") var untilEmpty = false
+  @Flag(help: "Acknowledge records once they are written to a pipe, even if they are never read.")
+  var ack = false
   @OptionGroup(title: "Filter") var filter: FilterFlags
   @OptionGroup(title: "Output (without --exec)") var output: OutputOptions
   @OptionGroup(title: "Server") var serverOptions: ServerOptions
@@ -137,6 +140,14 @@ struct ConsumeCommand: ClientCommand {
         "--refusal-code": refusalCode != 65,
       ], because: "it applies only to --exec")
     let printer = try RecordPrinter(output)
+    guard ack || Terminal.output.pipe == nil else {
+      throw CommandError(
+        "the output is a pipe, so records would be acknowledged even if the next program fails "
+          + "or, like `head`, never reads them",
+        hint: "Add --ack to accept that, or use --exec to acknowledge each record after its "
+          + "command has succeeded. To look at records without consuming them, use `millrace read`.",
+        code: ExitCodes.usage)
+    }
     let found = try find(client)
     let stream = found["stream"]?.asString ?? ""
     let monitor = FilterMonitor(client, subscription: subscription, document: found)

@@ -118,6 +118,9 @@ struct StreamsCopy: ClientCommand {
       for field in ["shards", "retention", "labels", "table"] + (withLifecycle ? lifecycle : []) {
         settings[field] = original[field]
       }
+      if original["default_retention"] == true {
+        settings["retention"] = .members(["bytes": original.at("retention.bytes") ?? .null])
+      }
       if !withLifecycle, !lifecycle.isEmpty {
         Messages.warning(
           "without --with-lifecycle, the copy does not get the source's "

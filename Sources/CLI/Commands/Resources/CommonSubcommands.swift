@@ -235,3 +235,10 @@ struct ActionCommand<A: ResourceAction>: ClientCommand {
         isIdempotent: A.isIdempotent))
   }
 }
+
+/// The flag of the commands that the server rejects with `force_required` if they would lose or duplicate data.
+struct ForceOption: ParsableArguments {
+  @Flag(help: "Proceed even if that discards or duplicates data.") var force = false
+
+  var query: [(name: String, value: String)] { force ? [("force", "true")] : [] }
+}

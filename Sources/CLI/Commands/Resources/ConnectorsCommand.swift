@@ -63,12 +63,13 @@ struct ConnectorsReset: ClientCommand {
   @Argument(help: "Name of the connector.") var name: String
   @Flag(help: "Destinations: replace all rows of the table once the records are loaded.")
   var replace = false
+  @OptionGroup var force: ForceOption
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
     var request = ClientRequest(
       "POST", ClientRequest.path("connectors", "\(name):reset"), isIdempotent: false)
-    if replace { request.query = [("replace", "true")] }
+    request.query = (replace ? [("replace", "true")] : []) + force.query
     try response.show(request)
   }
 }

@@ -28,8 +28,7 @@ struct ViewsUpdate: ClientCommand {
     String?
   @Flag(help: "Build a new state beside the current one, and switch when it has caught up.")
   var rebuild = false
-  @Flag(help: "Rebuild even if other queries or views mention a column that is removed.")
-  var force = false
+  @OptionGroup var force: ForceOption
   @OptionGroup var flags: ViewFlags
   @OptionGroup var response: ResponseOptions
 
@@ -38,7 +37,8 @@ struct ViewsUpdate: ClientCommand {
     if let sql { fields["sql"] = .string(sql) }
     do throws(CommandError) {
       try response.show(
-        update.request(ViewKind.self, fields, query: rebuild ? "?rebuild=true&force=\(force)" : ""))
+        update.request(
+          ViewKind.self, fields, query: rebuild ? "?rebuild=true&force=\(force.force)" : ""))
     } catch {
       throw sql.map { error.pointing(into: ["sql": $0]) } ?? error
     }

@@ -163,11 +163,13 @@ struct ContinuousReset<K: ContinuousKind>: ClientCommand {
   }
 
   @Argument(help: "Name of the \(K.singular).") var name: String
+  @OptionGroup var force: ForceOption
   @OptionGroup var confirmation: ConfirmationOptions
   @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
     try confirmation.confirm("\(K.resetEffect) Reset \(K.singular) \"\(name)\"?")
-    try response.show(ClientRequest("POST", ClientRequest.path(K.collection, "\(name):reset")))
+    try response.show(
+      ClientRequest("POST", ClientRequest.path(K.collection, "\(name):reset"), query: force.query))
   }
 }

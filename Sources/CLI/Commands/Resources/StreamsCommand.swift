@@ -25,8 +25,8 @@ struct StreamFlags: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
-      Retention period, such as 30d or 2w, or `none` to keep records forever. The default for \
-      a new stream is 7d.
+      Retention period, such as 30d or 2w, or `none` to keep records forever. That is the \
+      default, except that a table keeps its history for 7d, or until its readers have it.
       """,
       valueName: "DURATION"))
   var keep: String?
@@ -171,6 +171,7 @@ struct StreamsTrim: ClientCommand {
       valueName: "POSITION"))
   var before: String
   @Option(help: ArgumentHelp("Trim only this shard.", valueName: "N")) var shard: Int?
+  @OptionGroup var force: ForceOption
   @OptionGroup var confirmation: ConfirmationOptions
   @OptionGroup var response: ResponseOptions
 
@@ -185,9 +186,10 @@ struct StreamsTrim: ClientCommand {
     let path =
       shard.map { ClientRequest.path("streams", name, "shards", "\($0):trim") }
       ?? ClientRequest.path("streams", name + ":trim")
-    try response.show(
-      ClientRequest(
-        "POST", path, json: ["before": .string(position)], isIdempotent: position != "tail"))
+    var request = ClientRequest(
+      "POST", path, json: ["before": .string(position)], isIdempotent: position != "tail")
+    request.query = force.query
+    try response.show(request)
   }
 }
 

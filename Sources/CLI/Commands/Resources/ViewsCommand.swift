@@ -44,10 +44,19 @@ struct ViewsCreate: ClientCommand {
   }
 }
 
+struct FreshnessFlag: ParsableArguments {
+  @Flag(
+    inversion: .prefixedNo,
+    help: """
+      Whether to wait until views and tables include all records that were appended so far. That \
+      is the default without --follow.
+      """)
+  var fresh: Bool?
+}
+
 /// The flags of the commands that read rows.
 struct RowReading: ParsableArguments {
-  @Flag(help: "First wait until the view includes all records that were appended so far.")
-  var fresh = false
+  @OptionGroup var freshness: FreshnessFlag
   @Flag(
     name: [.short, .long],
     help: """
@@ -76,7 +85,7 @@ struct RowReading: ParsableArguments {
   func query(isFirst: Bool = true) throws(CommandError) -> [(name: String, value: String)] {
     let parameters = try binding.object()
     let values: [(String, String?)] = [
-      ("fresh", fresh && isFirst ? "true" : nil), ("where", conditions.first),
+      ("fresh", isFirst ? freshness.fresh.map(String.init) : nil), ("where", conditions.first),
       ("select", projections.first), ("params", parameters),
     ]
     return values.compactMap { name, value in value.map { (name: name, value: $0) } }

@@ -31,6 +31,7 @@ struct SQLCommand: ClientCommand {
   @OptionGroup var binding: ParameterFlags
   @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
   @OptionGroup var csv: CSVOptions
+  @OptionGroup var freshness: FreshnessFlag
   @Flag(
     name: [.short, .long],
     help: """
@@ -55,6 +56,7 @@ struct SQLCommand: ClientCommand {
     if text == nil, isatty(STDIN_FILENO) != 1 { text = try Self.standardInput() }
     let session = StatementClient(
       Client(server), parameters: parameters, fields: fields, follows: follow,
+      fresh: freshness.fresh,
       printer: RowPrinter(format ?? (Terminal.output.isTerminal ? .table : .json), csv: csv))
     if let text { try session.run(text) } else { try SQLPrompt(session).run() }
   }

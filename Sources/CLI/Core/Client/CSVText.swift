@@ -22,12 +22,15 @@ package enum CSVText {
     cells == [""] ? "\"\"" : cells.joined(separator: ",")
   }
 
-  /// Encodes one cell. Empty text stays empty, because it also stands for a missing value.
-  package static func cell(_ text: String, escapesFormulas: Bool) -> String {
-    guard !text.isEmpty else { return "" }
+  /// Encodes one cell. Empty text stays empty unless it is a string value, because it also stands for a missing one.
+  package static func cell(_ text: String, escapesFormulas: Bool, isString: Bool = false) -> String
+  {
+    guard !text.isEmpty || isString else { return "" }
     var (text, cell) = (text, ByteBuffer())
     text.withUTF8 {
-      CSVCell.write(UnsafeRawBufferPointer($0), escapesFormulas: escapesFormulas, into: &cell)
+      CSVCell.write(
+        UnsafeRawBufferPointer($0), escapesFormulas: escapesFormulas, isString: isString,
+        into: &cell)
     }
     return String(buffer: cell)
   }

@@ -96,6 +96,9 @@ package struct ServerProblem: Sendable {
         "Run `millrace cluster status` to list the nodes."
       )
     case "already_exists": return ("The name already exists.", "Choose another name.")
+    case "force_required": return (detail.replacing("?force=true", with: "--force"), nil)
+    case _ where detail.contains("?fresh=false"):
+      return (detail.replacing("?fresh=false", with: "--no-fresh"), nil)
     case "stream_in_use": return streamInUseExplanation
     case "last_admin":
       return (

@@ -28,7 +28,7 @@ package struct Terminal: Sendable {
   }
 
   /// The descriptor, if it is a pipe. Polling it detects that the reader has exited.
-  var pipe: CInt? {
+  package var pipe: CInt? {
     var status = stat()
     return fstat(descriptor, &status) == 0 && status.st_mode & S_IFMT == S_IFIFO ? descriptor : nil
   }

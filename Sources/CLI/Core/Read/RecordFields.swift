@@ -31,7 +31,7 @@ enum RecordField {
   }
 
   /// The field's text, with JSON strings unquoted. Returns nil if the record does not have the field.
-  func content(of record: StoredRecord, in stream: String) -> (bytes: [UInt8], isNumber: Bool)? {
+  func content(of record: StoredRecord, in stream: String) -> (bytes: [UInt8], json: JSONSlice?)? {
     let text: String?
     switch self {
     case .stream: text = stream
@@ -44,15 +44,15 @@ enum RecordField {
     case .header(let name): text = record.headers.first { $0.name == name }?.value
     case .value(let path):
       guard case .json(let value) = record.value else {
-        return path.isEmpty ? (record.bytes, false) : nil
+        return path.isEmpty ? (record.bytes, nil) : nil
       }
       let found = path.reduce(value as JSONSlice?) { parent, name in
         parent?[name] ?? Int(name).flatMap { $0 < 0 ? nil : parent?.elements?.dropFirst($0).first }
       }
       // A null field is an empty cell, as `millrace append` reads it.
-      return found.map { (!path.isEmpty && $0.source == "null" ? [] : $0.raw, $0.isNumber) }
+      return found.map { (!path.isEmpty && $0.source == "null" ? [] : $0.raw, $0) }
     }
-    return text.map { (Array($0.utf8), false) }
+    return text.map { (Array($0.utf8), nil) }
   }
 }
 
@@ -115,7 +115,7 @@ struct RecordCSV {
   mutating func row(_ record: StoredRecord, in stream: String) -> String {
     var cells: [String] = []
     for field in fields {
-      let (bytes, isNumber) = field.content(of: record, in: stream) ?? ([], false)
+      let (bytes, json) = field.content(of: record, in: stream) ?? ([], nil)
       var text = String(validating: bytes, as: UTF8.self)
       if text == nil {
         if !hasWarned { Messages.warning("values that are not UTF-8 text are written as base64") }
@@ -123,7 +123,10 @@ struct RecordCSV {
         text = bytes.withUnsafeBytes { Base64.encode($0) }
       }
       cells.append(
-        isNumber ? text ?? "" : CSVText.cell(text ?? "", escapesFormulas: escapesFormulas))
+        json?.isNumber == true
+          ? text ?? ""
+          : CSVText.cell(
+            text ?? "", escapesFormulas: escapesFormulas, isString: json?.isString == true))
     }
     return CSVText.line(cells)
   }

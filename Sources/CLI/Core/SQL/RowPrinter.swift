@@ -66,7 +66,10 @@ package struct RowPrinter {
       CSVText.line(
         row.map {
           $0.isNull
-            ? "" : $0.isNumber ? $0.source : CSVText.cell($0.text, escapesFormulas: escapesFormulas)
+            ? ""
+            : $0.isNumber
+              ? $0.source
+              : CSVText.cell($0.text, escapesFormulas: escapesFormulas, isString: $0.isString)
         })
     }
     let text = lines.joined(separator: "\n") + "\n"

@@ -9,15 +9,18 @@ package struct StatementClient {
   /// The fields of a continuous query.
   private let fields: JSONObject
   private let follows: Bool
+  /// Nil for the default of the server.
+  private let fresh: Bool?
   /// A printer that has printed nothing. Each statement uses a copy.
   private let printer: RowPrinter
 
   package init(
-    _ client: Client, parameters: String?, fields: JSONObject, follows: Bool,
+    _ client: Client, parameters: String?, fields: JSONObject, follows: Bool, fresh: Bool?,
     printer: RowPrinter
   ) {
     self.fields = fields
     self.follows = follows
+    self.fresh = fresh
     self.client = client
     self.parameters = parameters
     self.printer = printer
@@ -32,6 +35,7 @@ package struct StatementClient {
         + (parameters.map { ",\"params\":\($0)" } ?? "") + "}")
     request.timeout = nil
     if follows { request.query = [("live", "sse")] }
+    if let fresh { request.query.append(("fresh", String(fresh))) }
     let events = ResultEvents(printer)
     defer { events.progress.clear() }
     do throws(CommandError) {

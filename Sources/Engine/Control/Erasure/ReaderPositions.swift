@@ -12,18 +12,11 @@ struct ReaderPositions: Sendable {
     of stream: Stream, in engine: Engine, on executor: any Executor,
     reply: @escaping @Sendable (ReaderPositions) -> Void
   ) {
-    let readers = engine.catalog.readers(of: stream)
-    guard !readers.isEmpty else { return reply(ReaderPositions(stream: stream, readers: [])) }
-    let all = JoinAll<[Offset]>(readers.count) { offsets in
-      executor.execute {
-        reply(ReaderPositions(stream: stream, readers: zip(readers, offsets).map { ($0, $1) }))
+    PendingWorkCall(engine).askReaders(of: stream, on: executor) { answers in
+      let readers = answers.map { reader, work in
+        (reader, stream.shards.map { work?.position?.dropFirst($0.index).first ?? .zero })
       }
-    }
-    for (index, reader) in readers.enumerated() {
-      PendingWorkCall(engine).ask(about: reader, of: stream, on: executor) { work in
-        let offsets = stream.shards.map { work?.position?.dropFirst($0.index).first ?? .zero }
-        all.finish(index, offsets)
-      }
+      reply(ReaderPositions(stream: stream, readers: readers))
     }
   }
 

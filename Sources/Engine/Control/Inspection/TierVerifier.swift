@@ -55,6 +55,20 @@ extension StoreInspector {
   }
 }
 
+extension StoreVerification {
+  /// Counts the tiered records whose objects the bucket does not list. It downloads nothing.
+  package func countMissingRecords(in bucket: BucketReader) async throws(ObjectError) -> Int {
+    var count = 0
+    for (shard, entry) in tiers {
+      let listed = try await bucket.records(in: Array(entry.stores.keys), of: shard)
+      for gap in TierIndex(entry, listed: listed).gaps {
+        count += gap.upperBound.distance(from: gap.lowerBound)
+      }
+    }
+    return count
+  }
+}
+
 private struct ChainCheck {
   let shard: ShardID
   let bucket: BucketReader

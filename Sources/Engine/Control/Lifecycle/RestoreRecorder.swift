@@ -11,7 +11,8 @@ extension Engine {
     random: UInt32, on executor: any Executor,
     reply: @escaping @Sendable (CatalogError?) -> Void
   ) {
-    catalog.shardIDs.allocate(afterSkipping: Self.shardIDsToSkip(random: random), on: executor) {
+    catalog.shardIDs.skip(Self.shardIDsToSkip(random: random))
+    catalog.shardIDs.allocate(1, on: executor) {
       [self] result in
       guard case .success(let ids) = result else { return reply(result.failure) }
       RestoreRecorder(engine: self, id: ids[0].rawValue, executor: executor, reply: reply).run()

@@ -68,8 +68,8 @@ extension Engine {
     QueryBinder(draft, for: change).rebind(
       reply: change.prepare(reply: reply) { bound in
         change.editQuery(query, ifRevision: ifRevision, reply: reply) { spec in
-          (spec.inputs, spec.into, spec.deadLetter) = (bound.inputs, bound.into, bound.deadLetter)
-          spec.settings = bound.settings
+          spec.deadLetter = bound.deadLetter ?? spec.rejectedStream
+          (spec.settings, spec.inputs, spec.into) = (bound.settings, bound.inputs, bound.into)
           spec.generation += 1
           (spec.needsReset, spec.dismissedRejections) = (false, 0)
         }
@@ -85,9 +85,8 @@ extension Engine {
     QueryBinder(draft, for: change).rebind(
       reply: change.prepare(reply: reply) { bound in
         change.editQuery(query, ifRevision: query.revision, reply: reply) { spec in
-          (spec.settings, spec.inputs, spec.deadLetter) = (
-            bound.settings, draft.keptInputs + bound.inputs, bound.deadLetter
-          )
+          spec.deadLetter = bound.deadLetter ?? spec.rejectedStream
+          (spec.settings, spec.inputs) = (bound.settings, draft.keptInputs + bound.inputs)
         }
       })
   }
@@ -148,13 +147,14 @@ extension ResourceChange {
           }
         }
         var streamSpec = StreamSpec()
+        streamSpec.retention.age = StreamSpec.defaultHistoryAge
         streamSpec.createdBy = spec?.createdBy
         try draftStream(streamSpec, reply: addView)
       })
   }
 
   /// Applies `rule` to this incarnation. Fails with `.notFound` if the name has been reused.
-  fileprivate func editQuery(
+  func editQuery(
     _ query: ContinuousQuery, ifRevision: Revision?, reply: @escaping Reply<ContinuousQuery>,
     by rule: @escaping @Sendable (inout QuerySpec) -> Void
   ) {

@@ -45,7 +45,8 @@ extension Engine {
         return fields.differences(from: $0.spec) + different.names
       },
       draft: { reply throws(CatalogError) in
-        try change.draftStream(fields.spec(createdAt: change.catalog.time.now)) { drafted in
+        try fields.spec.checkTierWithinRetention()
+        try change.draftStream(fields.spec) { drafted in
           guard case .success(let document) = drafted else { return reply(drafted) }
           guard let initial else {
             return change.declareTable(fields, in: document, of: nil, reply: reply)
@@ -67,12 +68,13 @@ extension Engine {
   ) {
     let change = ResourceChange(.stream, name, self, on: executor)
     change.update(in: catalog.streams, ifRevision: ifRevision, reply: reply) {
-      [time = catalog.time] stream, reply throws(CatalogError) in
+      [catalog, time = catalog.time] stream, reply throws(CatalogError) in
       var document = stream.document
       if case .set(let count) = fields.shardCount, count != stream.spec.shardCount {
         throw .fixed(field: "shards")
       }
       fields.patch(&document.spec)
+      try catalog.checkRetention(changing: stream, to: document.spec)
       let (old, new) = (stream.spec.lifecycle, document.spec.lifecycle)
       guard new.contentType == old.contentType else { throw .fixed(field: "content_type") }
       guard new.expiry == nil || name != ResourceName.auditStream else {
@@ -112,21 +114,6 @@ extension Engine {
   ) {
     ResourceChange(.stream, name, self, on: executor)
       .deleteStream(ifRevision: ifRevision, force: force, reply: reply)
-  }
-}
-
-extension StreamFields {
-  /// Like `spec`, but extends the default retention to the stream's TTL.
-  fileprivate func spec(createdAt now: Timestamp) -> StreamSpec {
-    var spec = spec
-    guard case .absent = retentionAge, let age = spec.retention.age else { return spec }
-    let day: Int64 = 86_400_000
-    let untilEnd = spec.lifecycle.expiresAt.map { end in
-      Duration.milliseconds(((end - now).milliseconds + day - 1) / day * day)
-    }
-    let ttl = spec.lifecycle.idleTTL ?? untilEnd ?? age
-    spec.retention.age = ttl > StreamExpiry.idleMax ? nil : max(age, ttl)
-    return spec
   }
 }
 

@@ -43,6 +43,9 @@ extension Engine {
       try checkSource(of: subscription)
       var document = subscription.document
       try fields.patch(&document.spec, freshSecret: freshSecret, now: catalog.time.now)
+      if document.spec.delay != subscription.spec.delay {
+        try source(of: subscription)?.checkKeepsRecords(for: document.spec.delay, field: "delay")
+      }
       let known = subscription.streamReferences
       change.claimAll(document.spec.streamReferences.filter { !known.contains($0) }) {
         [document] claimed in reply(claimed.map { _ in document })
@@ -138,7 +141,9 @@ extension ResourceChange {
     if case .set(let ordering) = fields.ordering { spec.ordering = ordering }
     try fields.patch(&spec, freshSecret: freshSecret, now: catalog.time.now)
     spec.hasTimeInIDs = fields.hasTimeInIDs && spec.webhook != nil
-    let bind: Reply<[Stream]> = onSuccess(else: reply) { [self, spec] streams in
+    let bind: Reply<[Stream]> = onSuccess(else: reply) {
+      [self, spec] streams throws(CatalogError) in
+      try streams[0].checkKeepsRecords(for: spec.delay, field: "delay")
       let store: Reply<[Offset]> = onSuccess(else: reply) { [self] start in
         assert(start.count == streams[0].shards.count, "each shard needs a start offset")
         allocateShards(1, reply: reply) { [name] ids, now in

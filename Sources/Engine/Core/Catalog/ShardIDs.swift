@@ -91,12 +91,8 @@ package final class ShardIDs: Sendable {
     if !isQueued { reply(.failure(.stopping)) }
   }
 
-  /// Allocates one ID after leaving `count` IDs permanently unused. No other allocation may be in progress.
-  package func allocate(afterSkipping count: Int, on executor: any Executor, reply: @escaping Reply)
-  {
-    state.withLock { $0.block = $0.block.skipping(count) }
-    allocate(1, on: executor, reply: reply)
-  }
+  /// Leaves `count` IDs permanently unused. No allocation may be in progress.
+  package func skip(_ count: Int) { state.withLock { $0.block = $0.block.skipping(count) } }
 
   private func reserve(
     _ count: Int, attempts: Int, on executor: any Executor, reply: @escaping Reply

@@ -67,6 +67,7 @@ package struct StoredStream: DirectoryDocument {
       ],
       "labels": .object(JSONObject(labels)),
     ]
+    if spec.hasChosenDefaultAge { members["is_age_chosen"] = true }
     spec.lifecycle.store(in: &members)
     members.storeCreator(spec.createdBy)
     if let usedAt { members["used_at"] = .integer(usedAt.milliseconds) }
@@ -100,6 +101,7 @@ package struct StoredStream: DirectoryDocument {
         age: try kept.optional("age_ms") { $0.asInteger.map { .milliseconds($0) } },
         bytes: try kept.optional("bytes") { $0.asString.flatMap { Int($0) } }),
       labels: try reader.texts("labels"), limits: try Limits(in: reader))
+    spec.hasChosenDefaultAge = reader["is_age_chosen"] == true
     spec.lifecycle = try StreamLifecycle(in: reader)
     spec.createdBy = try reader.creator()
     usedAt = try reader.optional("used_at", \.asInteger).map(Timestamp.init(milliseconds:))
@@ -127,6 +129,7 @@ extension StreamFields {
   package var spec: StreamSpec {
     var spec = StreamSpec()
     spec.createdBy = createdBy
+    if isTable == .set(true) { spec.retention.age = StreamSpec.defaultHistoryAge }
     shardCount.patch(&spec.shardCount)
     patch(&spec)
     return spec
@@ -134,7 +137,9 @@ extension StreamFields {
 
   /// Applies these fields as a merge patch, except for the shard count.
   package func patch(_ spec: inout StreamSpec) {
-    retentionAge.patch(&spec.retention.age)
+    if case .set(let age) = retentionAge {
+      (spec.retention.age, spec.hasChosenDefaultAge) = (age, age == StreamSpec.defaultHistoryAge)
+    }
     retentionBytes.patch(&spec.retention.bytes)
     spec.limits.patch(limits)
     lifecycle.patch(&spec.lifecycle)

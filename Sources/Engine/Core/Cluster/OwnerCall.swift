@@ -107,7 +107,11 @@ final class OwnerCallRunner<Value: Sendable>: Sendable {
       let isLost = isLost.load(ordering: .relaxed)
       return finish(.failure(.unavailable(reason, applied: isLost ? .maybe : .no)))
     }
-    executor.schedule(after: pause) { [self] in start() }
+    executor.schedule(after: pause) { [self] in
+      // The client may have given up during a stall, and have written a newer record through another node.
+      guard !call.isIdempotent, engine.hasStalled(since: started) else { return start() }
+      finish(.failure(.unavailable("this node has stalled, and \(reason)", applied: .no)))
+    }
   }
 
   private func finish(_ result: Result<Value, AppendError>) {

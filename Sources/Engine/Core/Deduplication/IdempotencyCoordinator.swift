@@ -131,7 +131,10 @@ package struct IdempotencyCoordinator: Sendable {
     KeyCollector.collect(for: home, in: stream, engine) { logs in
       let build: @Sendable () -> Void = {
         if case .success(let logs) = logs {
-          generation.prepare(KeyRegistry(logs, keysMax: keysMax, kept: limits.idempotencyKept))
+          generation.prepare(
+            KeyRegistry(
+              logs, keysMax: keysMax, kept: limits.idempotencyKept,
+              allowanceMax: limits.keyAllowanceMax))
         }
         let failure = logs.failure
         services.mailboxes.post(to: home.executor) {

@@ -1,6 +1,11 @@
-// The idempotency keys of one shard. A retry with the same key and body gets the original offsets for ten minutes.
+// The idempotency keys of one shard. A retry with the same key and body gets the original offsets.
 import Synchronization
 import Wire
+
+extension BodyDigest {
+  /// An idempotency key that starts with a control character, so it cannot collide with one from a request header.
+  package var internalKey: String { "\u{1}\(String(high, radix: 36)).\(String(low, radix: 36))" }
+}
 
 /// Invariant: the entries are in order of offset.
 final class IdempotencyTable {
@@ -10,6 +15,8 @@ final class IdempotencyTable {
   private let resources: KeyResources
   /// The number of keys beyond `keysMax` that are deducted from the node's spare keys.
   private var borrowed = 0
+  /// Whether the table counts in `KeyAllowance.sharingShards`.
+  private var isSharing = false
 
   /// Takes time in proportion to the size of `recovered`.
   init(
@@ -25,15 +32,20 @@ final class IdempotencyTable {
         }
       }
     }
-    table = KeyTable(
-      log, kept: limits.idempotencyKept + (ofDeliveries ? DeliveryKey.extraRetention : .zero))
     keysMax = ofDeliveries ? limits.deliveryIDsMax : limits.idempotencyKeysMax
+    // The keys of the allowance always leave room for a new one.
+    table = KeyTable(
+      log, kept: limits.idempotencyKept + (ofDeliveries ? DeliveryKey.extraRetention : .zero),
+      allowanceMax: ofDeliveries ? 0 : min(limits.keyAllowanceMax, keysMax - 1))
     mayBorrow = !ofDeliveries
     self.resources = resources
     updateBorrowed()
   }
 
-  deinit { resources.spareKeys.add(borrowed, ordering: .relaxed) }
+  deinit {
+    resources.spareKeys.add(borrowed, ordering: .relaxed)
+    if isSharing { KeyAllowance.sharingShards.subtract(1, ordering: .relaxed) }
+  }
 
   enum Decision: Equatable {
     case new
@@ -46,7 +58,8 @@ final class IdempotencyTable {
     _ key: String, _ digest: BodyDigest, durable: Offset, now: Timestamp
   ) throws(AppendError) -> Decision {
     let known = key.withKeyBytes { resources.withTableKey($0) { table.find($0, now: now) } }
-    if let known {
+    // An equal body is taken for a retry only for the minimum time, because a sender may repeat it on purpose.
+    if let known, known.timestamp >= table.horizon(at: now) || key != digest.internalKey {
       guard known.digest == digest else { throw .idempotencyMismatch }
       guard known.offsets.upperBound <= durable else { throw .idempotencyInProgress }
       return .duplicate(known.offsets)
@@ -80,6 +93,10 @@ final class IdempotencyTable {
   }
 
   private func updateBorrowed() {
+    if mayBorrow, isSharing != (table.log.count > KeyAllowance.freeKeys) {
+      isSharing.toggle()
+      KeyAllowance.sharingShards.add(isSharing ? 1 : -1, ordering: .relaxed)
+    }
     let excess = mayBorrow ? max(0, table.log.count - keysMax) : 0
     guard excess != borrowed else { return }
     resources.spareKeys.add(borrowed - excess, ordering: .relaxed)

@@ -25,15 +25,15 @@ struct KeyRegistry: Sendable {
   private let keysMax: Int
 
   /// Indexes the keys of the shards, which takes time in proportion to their number.
-  init(_ logs: [KeyLog] = [], keysMax: Int, kept: Duration) {
+  init(_ logs: [KeyLog] = [], keysMax: Int, kept: Duration, allowanceMax: Int = 0) {
     self.keysMax = keysMax
-    used = KeyTable(kept: kept)
+    used = KeyTable(kept: kept, allowanceMax: allowanceMax)
     recovered = RecoveredKeys(logs)
   }
 
   private mutating func find(_ key: KeyFingerprint, now: Timestamp) -> KeyUse? {
     if let use = withUnsafeBytes(of: key, { used.find($0, now: now) }) { return use }
-    guard let use = recovered.latestUse(of: key, now: now), use.timestamp >= used.horizon(at: now)
+    guard let use = recovered.latestUse(of: key, now: now), used.isValid(use, at: now)
     else { return nil }
     return use
   }
@@ -63,7 +63,10 @@ struct KeyRegistry: Sendable {
     }
     let known = find(key, now: now)
     if let known, known.digest != digest { throw .idempotencyMismatch }
-    if count >= keysMax { recovered.expire(before: used.horizon(at: now)) }
+    if count >= keysMax {
+      used.sweep(now: now, keepsAllowance: false)
+      recovered.expire(before: used.horizon(at: now), allowance: 0)
+    }
     guard known != nil || count < keysMax else { throw .idempotencyFull }
     claims[key] = Claim(digest: digest, claimant: claimant, claimedAt: now, isKnown: known != nil)
   }
@@ -98,7 +101,9 @@ struct KeyRegistry: Sendable {
   /// Frees the memory of expired keys and of claims that will never be settled.
   mutating func sweep(now: Timestamp) {
     used.sweep(now: now)
-    recovered.expire(before: used.horizon(at: now))
+    // Each shard's log has the keys of all coordinators, and newer keys use up the allowance too.
+    recovered.expire(
+      before: used.horizon(at: now), allowance: max(0, used.allowance - used.log.count))
     claims = claims.filter { !hasExpired($0.value, now) }
   }
 

@@ -1,4 +1,4 @@
-// Idempotency keys that can be looked up, and that expire after a fixed time.
+// Idempotency keys that can be looked up, and that expire after a minimum time.
 import Wire
 
 /// Invariant: `index` has every entry of `log`.
@@ -6,10 +6,13 @@ struct KeyTable: Sendable {
   private(set) var log: KeyLog
   private var index: KeyIndex
   private let keptMilliseconds: Int64
+  /// Limits the `KeyAllowance`, the number of keys that outlast `keptMilliseconds`.
+  private let allowanceMax: Int
 
   /// Takes time in proportion to the size of `log`.
-  init(_ log: KeyLog = KeyLog(), kept: Duration) {
+  init(_ log: KeyLog = KeyLog(), kept: Duration, allowanceMax: Int = 0) {
     self.log = log
+    self.allowanceMax = allowanceMax
     keptMilliseconds = kept.milliseconds
     index = KeyIndex(of: log)
   }
@@ -29,17 +32,22 @@ struct KeyTable: Sendable {
     log.withEntry(number) { key, _ in Self.hash(key) }
   }
 
-  /// Keys with an earlier timestamp have expired.
+  /// Keys with an earlier timestamp have expired, except for those of the allowance.
   func horizon(at now: Timestamp) -> Timestamp {
     Timestamp(milliseconds: now.milliseconds - keptMilliseconds)
   }
 
+  var allowance: Int { min(allowanceMax, KeyAllowance.perShard) }
+
   /// Expires old keys, and then returns the latest use of `key`.
   mutating func find(_ key: UnsafeRawBufferPointer, now: Timestamp) -> KeyUse? {
     log.limitTimestamps(to: now)
-    log.expire(before: horizon(at: now))
-    guard let use = latestUse(of: key), use.timestamp >= horizon(at: now) else { return nil }
-    return use
+    log.expire(before: horizon(at: now), allowance: allowance)
+    return latestUse(of: key).flatMap { isValid($0, at: now) ? $0 : nil }
+  }
+
+  func isValid(_ use: KeyUse, at now: Timestamp) -> Bool {
+    use.timestamp >= horizon(at: now).earlier(by: allowanceMax > 0 ? KeyAllowance.keptMax : .zero)
   }
 
   /// The result may have expired.
@@ -64,8 +72,8 @@ struct KeyTable: Sendable {
   }
 
   /// Frees the memory of expired keys. Each call does a limited amount of work.
-  mutating func sweep(now: Timestamp) {
-    log.expire(before: horizon(at: now))
+  mutating func sweep(now: Timestamp, keepsAllowance: Bool = true) {
+    log.expire(before: horizon(at: now), allowance: keepsAllowance ? allowance : 0)
     index.shrink(to: log.numbers)
   }
 

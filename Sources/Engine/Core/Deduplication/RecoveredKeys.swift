@@ -75,8 +75,8 @@ struct RecoveredKeys: Sendable {
   }
 
   /// Removes old entries. The index is freed with the last one.
-  mutating func expire(before horizon: Timestamp) {
-    for index in logs.indices { logs[index].expire(before: horizon) }
+  mutating func expire(before horizon: Timestamp, allowance: Int = 0) {
+    for index in logs.indices { logs[index].expire(before: horizon, allowance: allowance) }
     count = logs.reduce(0) { $0 + $1.count }
     if count == 0 { self = RecoveredKeys() }
   }

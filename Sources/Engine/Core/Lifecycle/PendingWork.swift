@@ -10,11 +10,22 @@ package struct PendingWork: Sendable {
   package var isInProgress: Bool
   /// For each shard, the offset before which every record is settled. Nil if it is unknown, or nothing was read.
   package var position: [Offset]?
+  /// For each shard, the first record that the reader can still need. Failed records and replays put it before
+  /// `position`. Nil if it may need all records.
+  package var neededFrom: [Offset]?
 
   package init(records: Int, isInProgress: Bool, position: [Offset]? = nil) {
+    neededFrom = position
     self.records = records
     self.isInProgress = isInProgress
     self.position = position
+  }
+}
+
+extension PendingWork? {
+  /// A reader whose state is unavailable may need every record.
+  package func firstNeeded(in shard: Shard) -> Offset {
+    self?.neededFrom?.dropFirst(shard.index).first ?? .zero
   }
 }
 
@@ -96,10 +107,29 @@ package struct PendingWorkCall: Sendable {
     }
   }
 
+  /// Asks all readers of the stream, and replies on `executor`.
+  package func askReaders(
+    of stream: Stream, on executor: any Executor,
+    reply: @escaping @Sendable ([(reader: any JournaledReader, work: PendingWork?)]) -> Void
+  ) {
+    let readers = engine.catalog.readers(of: stream)
+    guard !readers.isEmpty else { return reply([]) }
+    let all = JoinAll<PendingWork?>(readers.count) { works in
+      executor.execute { reply(zip(readers, works).map { ($0, $1) }) }
+    }
+    for (index, reader) in readers.enumerated() {
+      ask(about: reader, of: stream, on: executor) { all.finish(index, $0) }
+    }
+  }
+
   private static func read(_ reader: inout PeerReader) throws(PeerDecodingError) -> PendingWork {
     var work = PendingWork(records: try reader.count(), isInProgress: try reader.count() == 1)
     guard reader.buffer.readableBytes > 0 else { return work }
     work.position = try reader.list { reader throws(PeerDecodingError) in try reader.offset() }
+    work.neededFrom =
+      reader.buffer.readableBytes == 0
+      ? work.position
+      : try reader.list { reader throws(PeerDecodingError) in try reader.offset() }
     return work
   }
 
@@ -119,7 +149,9 @@ package struct PendingWorkCall: Sendable {
         PeerResponse.done {
           $0.writePeer(work.records)
           $0.writePeer(work.isInProgress ? 1 : 0)
-          if let position = work.position { $0.writePeer(list: position) { $0.writePeer($1) } }
+          guard let neededFrom = work.neededFrom else { return }
+          $0.writePeer(list: work.position ?? []) { $0.writePeer($1) }
+          $0.writePeer(list: neededFrom) { $0.writePeer($1) }
         }
       }
       executor.execute { reply(response ?? PeerResponse.elsewhere()) }

@@ -27,10 +27,12 @@ package struct RestoreHistory: Sendable, Equatable {
 
   private static let restoresMax = 16
   private var restores: [Restore] = []
+  /// Not part of the catalog entry. See `Stream.cursorHistory`.
+  var starts = StartHistory()
 
   package init() {}
 
-  package var isEmpty: Bool { restores.isEmpty }
+  package var isEmpty: Bool { restores.isEmpty && starts.isEmpty }
 
   package var latestID: UInt64? { restores.last?.id }
 
@@ -65,28 +67,27 @@ package struct RestoreHistory: Sendable, Equatable {
   package func cursor(incarnation: UInt64, place: Cursor.Place, isEnded: Bool = false) -> Cursor {
     var cursor = Cursor(incarnation: incarnation, place: place, isEnded: isEnded)
     for restore in restores {
-      guard Self.tails(of: restore, exceededBy: cursor) != nil else { break }
+      guard cursor.exceeded(among: restore.tails) != nil else { break }
       cursor.incarnation = restore.id
     }
+    cursor.incarnation &+= starts.id(for: cursor) << StartHistory.incarnationBits
     return cursor
   }
 
   package func validity(of cursor: Cursor, incarnation: UInt64) -> Validity {
-    guard let next = ([incarnation] + restores.map(\.id)).firstIndex(of: cursor.incarnation)
-    else { return .unknown }
-    for restore in restores[next...] {
-      if let tails = Self.tails(of: restore, exceededBy: cursor) {
-        return .beyondRestore(restoredTails: tails)
+    let ids = [incarnation] + restores.map(\.id)
+    let next =
+      ids.firstIndex(of: cursor.incarnation)
+      ?? ids.firstIndex {
+        $0 < cursor.incarnation
+          && (cursor.incarnation - $0).trailingZeroBitCount >= StartHistory.incarnationBits
       }
-    }
-    return .valid
-  }
-
-  /// The restored tails of the cursor's shards, if the cursor is beyond any of them.
-  private static func tails(of restore: Restore, exceededBy cursor: Cursor) -> [Offset]? {
-    let tails = cursor.shardIndex.map { Array(restore.tails.dropFirst($0).prefix(1)) }
-    return zip(cursor.positions, tails ?? restore.tails).contains { $0 > $1 }
-      ? tails ?? restore.tails : nil
+    guard let next else { return .unknown }
+    let start = (cursor.incarnation - ids[next]) >> StartHistory.incarnationBits
+    let tails =
+      restores[next...].lazy.compactMap { cursor.exceeded(among: $0.tails) }.first
+      ?? starts.tails(lostBy: cursor, afterStart: start)
+    return tails.map(Validity.beyondRestore) ?? .valid
   }
 
   // MARK: Storage

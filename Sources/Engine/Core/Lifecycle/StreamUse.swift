@@ -20,6 +20,7 @@ package struct StreamUse: ~Copyable, Sendable {
   package let isExpiring = Atomic<Bool>(false)
   /// The ID of the stream's only valid entry in the `ExpirySchedule`, or 0 if it has none.
   let scheduleEntry = Atomic<UInt64>(0)
+  let starts = Mutex(StartHistory())
 }
 
 extension Stream {

@@ -41,6 +41,11 @@ package struct QuerySpec: Sendable, Equatable {
   /// When a view stopped reading each of these streams, by name. Its earlier rows can still have their data.
   package var formerInputs: [String: Timestamp] = [:]
 
+  /// The dead-letter stream, if the server has created it because the settings name none.
+  package var rejectedStream: ConnectorSpec.Use? {
+    settings["dead_letter"] == nil ? deadLetter : nil
+  }
+
   package init(
     settings: JSONValue, inputs: [Input] = [], into: ConnectorSpec.Use? = nil,
     deadLetter: ConnectorSpec.Use? = nil, isPaused: Bool = false, generation: UInt64 = 0,

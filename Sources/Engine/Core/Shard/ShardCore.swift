@@ -9,6 +9,8 @@ package struct ShardLimits: Sendable {
   var producerIdleMin = Duration.seconds(86_400)
   package var idempotencyKeysMax = 1_000_000
   package var idempotencyKept = Duration.seconds(600)
+  /// Limits `KeyAllowance.perShard`.
+  package var keyAllowanceMax = Int.max
   package var deliveryIDsMax = 2_000_000
   /// The number of idempotency keys that all shards of a node together may hold beyond `idempotencyKeysMax`.
   package var sharedKeysMax = 0

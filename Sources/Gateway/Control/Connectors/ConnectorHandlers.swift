@@ -57,13 +57,17 @@ enum ConnectorHandlers {
     try await command(.restart, request)
   }
   nonisolated(nonsending) static func reset(_ request: Request) async throws(Problem) {
-    let replaces = try request.query(["replace"]).flag("replace") ?? false
+    let query = try request.query(["replace", Consequences.parameter])
+    let replaces = try query.flag("replace") ?? false
     let connector = try request.connector()
     try request.requireNoFields()
     if replaces, connector.isSource {
       throw Query.invalid(
         "replace", "applies only to destinations. A source has the setting mirror.")
     }
+    var consequences = try Consequences(query)
+    try await consequences.addReset(of: connector, replacesRows: replaces, request)
+    try consequences.check()
     try await respond(to: request) {
       guard replaces else {
         return $0.command(.reset, connector, at: request.runLocation, reply: $1)

@@ -149,8 +149,6 @@ struct DurableCreation {
     try request.holdStream(name)
     var fields = StreamFields()
     fields.createdBy = request.access.holder
-    // The default retention would delete the beginning of a long conversation.
-    fields.retentionAge = .set(nil)
     fields.lifecycle.contentType = .set(lifecycle.contentType)
     fields.lifecycle.idleTTL = .set(lifecycle.idleTTL)
     fields.lifecycle.expiresAt = .set(lifecycle.expiresAt)

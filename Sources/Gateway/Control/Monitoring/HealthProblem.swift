@@ -99,20 +99,7 @@ struct HealthProblem: Sendable {
 
   var identity: Identity { Identity(kind: kind, resource: resource) }
 
-  func isVisible(to scopes: Scopes) -> Bool {
-    switch resource.kind {
-    case .subscription:
-      scopes.allow(.anyOfSubscriptions, on: resource.name)
-        && stream.map { scopes.allow(.readStreams, on: $0) } ?? true
-    case .query: scopes.allow(.manageQueries, on: resource.name)
-    case .view: scopes.allow(.anyOfViews, on: resource.name)
-    case .inbox: stream.map { scopes.allow(.anyOfStreams, on: $0) } ?? false
-    case .stream: scopes.isAdmin || scopes.allow(.anyOfStreams, on: resource.name)
-    case .token: scopes.isAdmin
-    case .connector: scopes.allow(.connectors)
-    case .node, .natsServer: scopes.allow(.monitoring)
-    }
-  }
+  func isVisible(to scopes: Scopes) -> Bool { resource.isVisible(to: scopes, stream: stream) }
 
   func document(for scopes: Scopes) -> JSONValue {
     let message = quoting.flatMap { $0.isAllowed(scopes) ? $0.message : nil } ?? message
@@ -159,6 +146,24 @@ struct ProblemOnsets: Sendable {
       problem.since = min(problem.since, onsets[problem.identity] ?? problem.since)
       current[problem.identity] = problem.since
       return problem
+    }
+  }
+}
+
+extension HealthProblem.Resource {
+  /// - Parameter stream: See `HealthProblem.stream`.
+  func isVisible(to scopes: Scopes, stream: String? = nil) -> Bool {
+    switch kind {
+    case .subscription:
+      scopes.allow(.anyOfSubscriptions, on: name)
+        && stream.map { scopes.allow(.readStreams, on: $0) } ?? true
+    case .query: scopes.allow(.manageQueries, on: name)
+    case .view: scopes.allow(.anyOfViews, on: name)
+    case .inbox: stream.map { scopes.allow(.anyOfStreams, on: $0) } ?? false
+    case .stream: scopes.isAdmin || scopes.allow(.anyOfStreams, on: name)
+    case .token: scopes.isAdmin
+    case .connector: scopes.allow(.connectors)
+    case .node, .natsServer: scopes.allow(.monitoring)
     }
   }
 }

@@ -1,4 +1,4 @@
-// Finds the inboxes that cannot store events or that reject every request.
+// Finds the inboxes that cannot store events that reject every request, or that have rejected a genuine event.
 import IO
 import Synchronization
 import Wire
@@ -12,8 +12,15 @@ enum InboxHealth {
   static func localRejections(visibleTo scopes: Scopes, _ gateway: Gateway) -> JSONValue {
     let now = gateway.clock.now
     let streaks = gateway.engine.inboxes(prefix: "", after: nil).compactMap { inbox -> JSONValue? in
-      guard inbox.isVisible(to: scopes), let streak = inbox.localActivity.streak,
-        let last = streak.times.last, now - last < reportingTime
+      guard inbox.isVisible(to: scopes) else { return .none }
+      if let event = inbox.localActivity.lastRefused, now - event.time < reportingTime {
+        return [
+          "name": .string(inbox.name), "reason": .string(event.reason.rawValue),
+          "refused_at": .integer(event.time.milliseconds),
+        ]
+      }
+      guard let streak = inbox.localActivity.streak, let last = streak.times.last,
+        now - last < reportingTime
       else { return .none }
       return [
         "name": .string(inbox.name), "reason": .string(streak.reason.rawValue),
@@ -49,9 +56,20 @@ enum InboxHealth {
       }
     }
     var problems = unusable ?? []
-    let listed = Set(problems.map(\.resource.name))
+    var listed = Set(problems.map(\.resource.name))
+    let reports = answers.flatMap { $0["rejecting_inboxes"]?.asArray ?? [] }
+    for report in reports {
+      guard let time = report["refused_at"]?.asInteger,
+        let inbox = report["name"]?.asString.flatMap(engine.inbox(named:)),
+        listed.insert(inbox.name).inserted
+      else { continue }
+      problems.append(
+        rejecting(
+          inbox, since: Timestamp(milliseconds: time), reason: report["reason"]?.asString ?? "",
+          isGenuine: true))
+    }
     var rejections: [String: [(time: Int64, reason: String)]] = [:]
-    for streak in answers.flatMap({ $0["rejecting_inboxes"]?.asArray ?? [] }) {
+    for streak in reports {
       guard let name = streak["name"]?.asString, !listed.contains(name) else { continue }
       let times = streak["times"]?.asArray?.compactMap(\.asInteger) ?? []
       rejections[name, default: []] += times.map { ($0, streak["reason"]?.asString ?? "") }
@@ -100,7 +118,9 @@ enum InboxHealth {
     return problem
   }
 
-  private static func rejecting(_ inbox: Inbox, since: Timestamp, reason: String) -> HealthProblem {
+  private static func rejecting(
+    _ inbox: Inbox, since: Timestamp, reason: String, isGenuine: Bool = false
+  ) -> HealthProblem {
     let remedy =
       switch InboxRejection.Reason(rawValue: reason) {
       case .missingSignature, .invalidSignature, .invalidTimestamp:
@@ -112,12 +132,15 @@ enum InboxHealth {
     return HealthProblem(
       kind: .inboxRejecting, severity: .warning, resource: .init(kind: .inbox, name: inbox.name),
       since: since,
-      message:
-        "The inbox has rejected its last \(RejectionStreak.length) requests or more. The "
-        + "latest reason is \(reason).",
+      message: (isGenuine
+        ? "The inbox has rejected a correctly signed event."
+        : "The inbox has rejected its last \(RejectionStreak.length) requests or more.")
+        + " The latest reason is \(reason).",
       nextStep:
-        "See the details with `millrace inboxes rejections \(inbox.name)`, and \(remedy). The "
-        + "problem ends "
-        + "with the next accepted event.", stream: inbox.spec.stream)
+        "See the details with `millrace inboxes rejections \(inbox.name)`, and \(remedy). "
+        + (isGenuine
+          ? "Then have the sender deliver the event again. The problem ends with that, or after a day."
+          : "The problem ends with the next accepted event."),
+      stream: inbox.spec.stream)
   }
 }

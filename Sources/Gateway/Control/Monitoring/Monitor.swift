@@ -6,6 +6,7 @@ import Wire
 
 final class Monitor: Sendable {
   let history = Mutex(NodeHistory())
+  let storageTrend = Mutex(StorageTrend())
   let problems = NodeProblems()
   let inboxOnsets = Mutex(ProblemOnsets())
   private let homes = Mutex<(version: Int, ownership: Engine.Ownership, homes: ShardOwnership)?>(
@@ -46,11 +47,11 @@ extension Gateway {
     executor.schedule(after: delay + .milliseconds(remainder)) { [weak self] in
       guard let self else { return }
       scheduleSample(sampler, on: executor, after: .seconds(1))
-      NIOThreadPool.singleton.submit { _ in self.takeSample(sampler) }
+      NIOThreadPool.singleton.submit { _ in self.takeSample(sampler, on: executor) }
     }
   }
 
-  private func takeSample(_ sampler: ActivitySampler) {
+  private func takeSample(_ sampler: ActivitySampler, on executor: any Executor) {
     guard let activity = sampler.sample() else { return }
     let (served, delivered) = (metrics.served, engine.delivered)
     let freeBytes = engine.storeMetrics.freeBytes
@@ -59,10 +60,24 @@ extension Gateway {
         activity, readRecords: served.records + delivered.records,
         readBytes: served.bytes + delivered.bytes, freeBytes: freeBytes, at: clock.monotonic)
     }
+    if let freeBytes { sampleSizes(freeBytes: freeBytes, on: executor) }
     // Checking now gives a problem an accurate start time, even if no client asks until much later.
     _ = monitor.problems.ofServer(self)
     quotaRejections.expire(at: clock.now)
     for log in rejections.streams + [rejections.tokens] { log.expire(at: clock.now) }
+  }
+
+  private func sampleSizes(freeBytes: Int, on executor: any Executor) {
+    let now = clock.monotonic
+    guard monitor.storageTrend.withLock({ $0.isDue(at: now) }) else { return }
+    var search = StreamSearch(scopes: .everything, limit: StorageTrend.streamsMax)
+    (search.order, search.isDescending, search.includesStats) = (
+      .column(.bytes, skipping: 0), true, true
+    )
+    search.run(in: engine, on: executor) { [monitor] page in
+      let sizes = Dictionary(page.rows.map { ($0.stream.name, $0.stats?.bytes ?? 0) }) { $1 }
+      monitor.storageTrend.withLock { $0.add(freeBytes: freeBytes, sizes: sizes, at: now) }
+    }
   }
 }
 

@@ -69,7 +69,7 @@ struct ProblemAction: Sendable {
         requests.append(.patch(ResourceKind.stream.path(stream), ["table": true]))
       }
     }
-    requests.append(.post(query.resourceKind.path(query.name) + ":reset"))
+    requests.append(.post(query.resourceKind.path(query.name) + ":reset?force=true"))
     return Self(name: .reset, requests: requests)
   }
 
@@ -113,7 +113,9 @@ struct ProblemAction: Sendable {
   }
 
   static func reset(connector name: String, replacing: Bool = false) -> Self {
-    let path = ResourceKind.connector.path(name) + ":reset" + (replacing ? "?replace=true" : "")
+    let path =
+      ResourceKind.connector.path(name)
+      + (replacing ? ":reset?replace=true&force=true" : ":reset?force=true")
     return Self(name: .reset, requests: [.post(path)])
   }
 

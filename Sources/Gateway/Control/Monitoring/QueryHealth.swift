@@ -268,13 +268,13 @@ private struct QueryProblemBuilder {
 
   var rejections: HealthProblem? {
     let recent = status.recentRejections
-    // Without a dead-letter stream the records are lost, so only a dismissal or later records end the report.
-    let isLoss = query.spec.deadLetter == nil && query.kind != .table
+    // A result that lacks a record stays wrong, so only a dismissal ends the report.
+    let isLoss = query.kind != .table && (query.spec.deadLetter == nil || query.usesEventTime)
+    let undismissed = status.counts.rejected - query.spec.dismissedRejections
     guard let last = recent.lastRejectionAt,
-      isLoss
-        ? status.counts.rejected > query.spec.dismissedRejections : now - last < Self.reportingTime,
+      isLoss ? undismissed > 0 : now - last < Self.reportingTime,
       // One rejected record is a row that stays missing or outdated.
-      query.kind == .table
+      isLoss || query.kind == .table
         || zip(query.currentInputs, query.drivingInputs).contains(where: { $0.isTable && $1 != nil }
         )
         || recent.rejected >= max(Self.rejectedRecordsMin, recent.records * Self.rejectedShareMin)
@@ -287,8 +287,10 @@ private struct QueryProblemBuilder {
     let isLate = 2 * status.counts.rejected(as: .late) > status.counts.rejected
     var problem = problem(
       .queryRejecting, .warning,
-      "The \(noun) rejected \(share) of its last "
-        + "\(HealthProblem.count(Int(recent.records.rounded()), "record")). \(fate)",
+      isLoss
+        ? "The \(noun) rejected \(HealthProblem.count(undismissed, "record")). \(fate)"
+        : "The \(noun) rejected \(share) of its last "
+          + "\(HealthProblem.count(Int(recent.records.rounded()), "record")). \(fate)",
       next: query.kind == .table
         ? "Make the resources that write the stream append JSON records with keys."
         : "See the last reason with \(command("show")). Then correct the producer, or "

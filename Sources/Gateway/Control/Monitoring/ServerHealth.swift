@@ -6,6 +6,8 @@ struct ServerHealth {
   /// The free space below which a disk counts as filling, whatever its trend.
   private static let freeBytesMin = 1 << 30
   private static let timeUntilFullMin = Duration.seconds(86_400)
+  /// The same for the trend of the last days, which is reliable enough to leave time for a larger disk.
+  private static let forecastMax = Duration.seconds(14 * 86_400)
   private static let keyAgeMax = Duration.seconds(2 * 86_400)
 
   private let gateway: Gateway
@@ -20,6 +22,7 @@ struct ServerHealth {
     metrics = gateway.engine.storeMetrics + (gateway.signedTokens?.metrics ?? [])
     now = gateway.clock.now
     checkSpace()
+    nameGrowingStreams()
     checkStore()
     checkBucket()
     checkNode()
@@ -49,8 +52,8 @@ struct ServerHealth {
     let isCluster = engine.isClustered
     let next =
       isCluster
-      ? "Shorten the retention of large streams, or raise the storage limit of the NATS servers."
-      : "Free disk space, shorten the retention of large streams, or use a larger disk."
+      ? "Set or shorten the retention of large streams, or raise the storage limit of the NATS servers."
+      : "Free disk space, set or shorten the retention of large streams, or use a larger disk."
     if isFull {
       return add(.diskFull, .critical, "The disk is full, so appends are rejected.", next: next)
     }
@@ -67,8 +70,12 @@ struct ServerHealth {
         isShared: true)
     }
     let left = "\(isCluster ? "NATS storage" : "The disk") has \(free >> 20) MiB free"
-    if let time = gateway.monitor.history.withLock({ $0.timeUntilFull }),
-      time < Self.timeUntilFullMin
+    let forecasts = [
+      (gateway.monitor.history.withLock { $0.timeUntilFull }, Self.timeUntilFullMin),
+      (gateway.monitor.storageTrend.withLock { $0.timeUntilFull }, Self.forecastMax),
+    ]
+    if let time = forecasts.compactMap({ time, limit in time.flatMap { $0 < limit ? $0 : nil } })
+      .min()
     {
       add(
         .diskFilling, time < .seconds(3600) ? .critical : .warning,
@@ -76,6 +83,23 @@ struct ServerHealth {
         next: next, isShared: isCluster)
     } else if !isCluster, free < Self.freeBytesMin {
       add(.diskFilling, .warning, "\(left).", next: next)
+    }
+  }
+
+  /// Extends the problems of `checkSpace`, which must be the only ones so far.
+  private mutating func nameGrowingStreams() {
+    guard !problems.isEmpty,
+      case let streams = gateway.monitor.storageTrend.withLock({ $0.growingStreams }),
+      !streams.isEmpty
+    else { return }
+    let list = streams.map { "\($0.name) (by \(max(1, $0.bytes >> 20)) MiB)" }
+    for index in problems.indices {
+      problems[index].quoting = (
+        "\(problems[index].message) These streams have grown most: \(list.joined(separator: ", ")).",
+        { scopes in
+          scopes.isAdmin || streams.allSatisfy { scopes.allow(.anyOfStreams, on: $0.name) }
+        }
+      )
     }
   }
 

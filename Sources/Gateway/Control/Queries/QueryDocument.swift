@@ -20,6 +20,7 @@ enum QueryDocument {
     if query.kind == .view {
       document["incremental"] = .bool(query.spec.settings["refresh"] == nil)
     }
+    if let name = query.spec.rejectedStream?.name { document["rejected_stream"] = .string(name) }
     document["desired_state"] = query.spec.isPaused ? "paused" : "running"
     var status = status
     let redacted = status[redactedError]
@@ -107,5 +108,18 @@ extension QuerySettings {
       "A stored statement has no parameters. Write their values into the statement."
     default: nil
     }
+  }
+}
+
+extension QuerySettings {
+  /// No default suits every producer, and one that is too short leaves records out of their windows.
+  func requireLateness(in body: JSONValue) throws(Problem) {
+    guard definition.time != nil, definition.usesEventTime, (body["lateness"] ?? .null).isNull
+    else { return }
+    throw Problem(
+      .missingField,
+      "A query with `time` requires the field \"lateness\", such as \"1m\". Results wait that long "
+        + "for records that arrive out of order, and later records become dead letters.",
+      facts: [("pointer", .text("/lateness"))])
   }
 }

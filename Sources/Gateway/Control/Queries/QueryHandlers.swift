@@ -16,7 +16,10 @@ struct QueryHandlers {
       try request.name(), try request.createsOnly(), try request.queries()
     )
     let sent = try await request.document(bytesMax: StatementRequest.bodyBytesMax) {
-      body throws(Problem) in try QuerySettings(parsing: body ?? [:], kind: kind)
+      [isNew = request.engine.query(kind, named: name) == nil] body throws(Problem) in
+      let settings = try QuerySettings(parsing: body ?? [:], kind: kind)
+      if isNew { try settings.requireLateness(in: body ?? [:]) }
+      return settings
     }
     let outputs = [kind == .view ? name : sent.into, sent.deadLetter].compactMap { $0 }
     for output in outputs { try request.require(.appendToStreams, on: output) }
@@ -53,9 +56,9 @@ struct QueryHandlers {
   }
 
   nonisolated(nonsending) func patch(_ request: Request) async throws(Problem) {
-    let parameters = try request.query(kind == .view ? ["rebuild", "force"] : [])
+    let parameters = try request.query(kind == .view ? ["rebuild", Consequences.parameter] : [])
     let rebuilds = try parameters.flag("rebuild") ?? false
-    let force = try parameters.flag("force") ?? false
+    let consequences = try Consequences(parameters)
     let patch = try await request.document(
       types: Request.patchTypes, bytesMax: StatementRequest.bodyBytesMax
     ) {
@@ -64,7 +67,7 @@ struct QueryHandlers {
     // A view changes its own revision when it switches statements. An outdated If-Match fails in every attempt.
     for attemptsLeft in (0..<4).reversed() {
       do throws(Problem) {
-        return try await apply(patch, rebuilds: rebuilds, force: force, request)
+        return try await apply(patch, rebuilds: rebuilds, consequences, request)
       } catch {
         guard error.status == 412, attemptsLeft > 0 else { throw error }
       }
@@ -72,9 +75,9 @@ struct QueryHandlers {
   }
 
   nonisolated(nonsending) private func apply(
-    _ patch: QueryPatch, rebuilds: Bool, force: Bool, _ request: Request
+    _ patch: QueryPatch, rebuilds: Bool, _ consequences: Consequences, _ request: Request
   ) async throws(Problem) {
-    var rebuilds = rebuilds
+    var (rebuilds, consequences) = (rebuilds, consequences)
     let (query, queries) = (try find(request), try request.queries())
     try requireStreams(of: query, request)
     guard var settings = StoredSettings(of: query) else {
@@ -90,20 +93,17 @@ struct QueryHandlers {
     let (next, plan) = try await request.call { request.plan(newest, with: queries, then: $0) }
     // A repeated request must not start the build again.
     if next.adopting(plan).document == settings.replacement?.settings.document { rebuilds = false }
-    if rebuilds, !force {
+    if rebuilds { settings = try patch.building(next, plan, for: query, settings) }
+    if rebuilds, settings.replacement != nil, consequences.mustBeChecked {
       let former: Result<Queries.Validated, SQLError> = await request.wait { [settings] in
         queries.validate(settings.current, on: request.executor, reply: $0)
       }
-      try QueryPatch.checkUnused(
-        Set((try? former.get())?.plan.columns ?? []).subtracting(plan.columns), of: query,
-        request.engine
-      )
-    }
-    if rebuilds {
-      try await request.refreshShards(
-        plan.inputs.flatMap { request.engine.stream(named: $0.stream)?.shards ?? [] },
-        within: .seconds(5))
-      settings = try patch.building(next, plan, for: query, settings, request.engine)
+      let removed = Set((try? former.get())?.plan.columns ?? []).subtracting(plan.columns)
+      if let use = QueryPatch.describeUse(of: removed, in: query, request.engine) {
+        consequences.add(use)
+      }
+      try await consequences.addNewState(of: query, startsAtTail: next.start == .tail, request)
+      try consequences.check()
     }
     let holds = try request.holdQuery(isNew: false, streams: deadLetters)
     defer { withExtendedLifetime(holds) {} }
@@ -134,8 +134,13 @@ struct QueryHandlers {
   }
 
   nonisolated(nonsending) func reset(_ request: Request) async throws(Problem) {
-    _ = try request.query([])
+    var consequences = try Consequences(request.query([Consequences.parameter]))
     let (query, queries) = (try findToRun(request), try request.queries())
+    let settings = StoredSettings(of: query).map { $0.replacement?.settings ?? $0.current }
+    let startsAtTail = settings?.start == .tail
+    try await consequences.addNewState(of: query, startsAtTail: startsAtTail, request)
+    if !startsAtTail { try await consequences.addRepeatedOutput(of: query, request) }
+    try consequences.check()
     // A reset creates the output streams that are missing. They count for the query's creator too.
     let creator = query.createdBy.flatMap(request.engine.token(named:))
     let holds =
@@ -158,7 +163,8 @@ struct QueryHandlers {
   }
 
   private func outputs(of query: ContinuousQuery) -> [String] {
-    [query.outputName, query.spec.deadLetter?.name].compactMap { $0 }
+    [query.outputName, query.spec.rejectedStream == nil ? query.spec.deadLetter?.name : nil]
+      .compactMap { $0 }
   }
 
   /// Finds the query for an action that makes it read and write streams, which the client must be allowed to do too.

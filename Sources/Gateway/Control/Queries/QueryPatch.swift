@@ -55,30 +55,20 @@ struct QueryPatch {
   /// Returns the settings with `next` pending, or with nothing pending if it equals the current statement.
   func building(
     _ next: QuerySettings, _ plan: ContinuousPlan, for view: ContinuousQuery,
-    _ stored: StoredSettings, _ engine: Engine
+    _ stored: StoredSettings
   ) throws(Problem) -> StoredSettings {
     var result = StoredSettings(
       try apply(["dead_letter"], to: stored.current).continuing(stored.current))
     guard next.adopting(plan).document != result.current.document else { return result }
-    for input in plan.inputs where body["start"] == nil {
-      guard let stream = engine.stream(named: input.stream), stream.view == nil,
-        stream.table == nil || !input.readsRows,
-        next.start == .tail || stream.shards.contains(where: { $0.earliest > .zero })
-      else { continue }
-      throw JSONFields.badValue(
-        "/start",
-        "The new state would lack earlier records of \(input.stream), because they were trimmed "
-          + "or the view starts at the tail. To accept that, send `start`, such as \"earliest\".")
-    }
     result.replacement = (next.adopting(plan), view.currentInputs.count)
     return result
   }
 
-  /// Rejects the removal of a column that another statement mentions, which would silently become NULL there.
-  static func checkUnused(_ removed: Set<String>, of view: ContinuousQuery, _ engine: Engine)
-    throws(Problem)
+  /// Describes a use of a removed column by another statement, in which it would become NULL.
+  static func describeUse(of removed: Set<String>, in view: ContinuousQuery, _ engine: Engine)
+    -> String?
   {
-    guard let stream = engine.output(of: view) else { return }
+    guard let stream = engine.output(of: view) else { return nil }
     var texts = engine.queries(using: stream).map {
       ($0.resourceKind, $0.spec.settings["sql"]?.asString ?? "")
     }
@@ -92,12 +82,11 @@ struct QueryPatch {
       let words = text.split { !$0.isLetter && !$0.isNumber && $0 != "_" }
       for (previous, word) in zip(words, words.dropFirst())
       where removed.contains(String(word)) && previous.lowercased() != "as" {
-        throw JSONFields.badValue(
-          "/sql",
-          "The new statement lacks the column \(word), which a \(kind.rawValue) over this "
-            + "view mentions. Keep the column until its readers have changed, or add ?force=true.")
+        return "The new statement lacks the column \(word), which a \(kind.rawValue) over this "
+          + "view mentions."
       }
     }
+    return nil
   }
 
   /// Each field replaces the old one as a whole. A null restores the default, except that it turns `idle` off.
@@ -114,6 +103,8 @@ struct QueryPatch {
       if !words.contains(where: { $0.lowercased() == "limit" }) { members["per"] = .none }
     }
     for (name, value) in body where names?.contains(name) ?? true { members[name] = value }
-    return try QuerySettings(parsing: .object(members), kind: kind)
+    let changed = try QuerySettings(parsing: .object(members), kind: kind)
+    try changed.requireLateness(in: .object(members))
+    return changed
   }
 }

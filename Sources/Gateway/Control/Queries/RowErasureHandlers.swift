@@ -42,7 +42,7 @@ enum RowErasureHandlers {
   ) async throws(Problem) -> (keys: [[UInt8]], rows: Int) {
     do throws(Problem) {
       _ = try await request.call {
-        reader.read(RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1)), fresh: true, then: $0)
+        reader.readCurrent(RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1)), then: $0)
       }
     } catch {
       guard error.status == 409 else { throw error }

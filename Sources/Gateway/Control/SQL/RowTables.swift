@@ -23,8 +23,6 @@ final class ViewTable: RowTable {
 
   private let reader: ViewReader
   private let fresh: Bool
-  /// A statement sees every earlier append to a table, as it does for any other stream, or else gets a warning.
-  private var triesFresh: Bool
   private let time: Timestamp
   /// A random number, so that statements on different nodes do not share a snapshot.
   private let snapshot = SecretBytes.generate(count: 7).reduce(0) { $0 << 8 | Int($1) }
@@ -40,7 +38,6 @@ final class ViewTable: RowTable {
     self.warn = warn
     self.reader = reader
     self.fresh = fresh
-    triesFresh = fresh || reader.view.kind == .table
     self.time = time
   }
 
@@ -73,15 +70,10 @@ final class ViewTable: RowTable {
     _ selection: RowsRequest.Selection, for scan: TableScan, reply: @escaping StreamScan.Reply
   ) {
     let position = positions[scan.id] ?? Position()
-    reader.read(RowsRequest(selection, snapshot: snapshot), fresh: triesFresh && pinnedAt == nil) {
+    reader.read(RowsRequest(selection, snapshot: snapshot), fresh: fresh && pinnedAt == nil) {
       [self] result in
       // A read that waited for the view pins its commit only now.
       guard !isReleased else { return reader.release(snapshot: snapshot) }
-      if case .failure = result, triesFresh, !fresh, pinnedAt == nil {
-        triesFresh = false
-        warn("The table \"\(scan.stream)\" is behind its records, so its rows may be out of date.")
-        return read(selection, for: scan, reply: reply)
-      }
       reply(
         result.flatMap { page in
           guard page.offsets == pinnedAt ?? page.offsets else {

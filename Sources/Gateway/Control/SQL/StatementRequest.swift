@@ -79,7 +79,7 @@ struct StatementRequest {
       throw Query.invalid("format", "This parameter does not apply to a live statement.")
     }
     format = live == nil ? try ResultFormat(of: request, query) : .events
-    fresh = try query.flag("fresh") ?? false
+    fresh = try query.flag("fresh") ?? (live == nil)
     var body = try request.limits.inflated(
       request.exchange.body, encoding: try request.header("content-encoding"),
       bytesMax: min(Self.bodyBytesMax, request.limits.bodyBytesMax))
@@ -132,7 +132,7 @@ struct StatementRequest {
     }
     self.format = format
     live = nil
-    fresh = try query.flag("fresh") ?? false
+    fresh = try query.flag("fresh") ?? true
     statement = Self.statement(
       url.sql, try url.parameters.map(Self.parameters(inURL:)), format,
       escapesFormulas: try query.flag("escape_formulas") ?? true)

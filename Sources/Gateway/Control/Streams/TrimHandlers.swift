@@ -12,18 +12,11 @@ enum TrimHandlers {
 
   /// `POST /v1/streams/{stream}:trim {"before":"@2026-01-01T00:00:00Z"}`.
   nonisolated(nonsending) static func trimStream(_ request: Request) async throws(Problem) {
-    let isDryRun = try request.query(["dry_run"]).flag("dry_run") ?? false
+    let query = try request.query(["dry_run", Consequences.parameter])
     let stream = try request.stream()
     let position = try position(request, allowsOffset: false)
     try await request.refreshShards(stream.shards)
-    let results: [Result<JSONObject, Problem>] = await request.wait { reply in
-      let all = JoinAll(stream.shards.count, then: reply)
-      for shard in stream.shards {
-        trim(shard, of: stream, position, isDryRun: isDryRun, request) {
-          all.finish(shard.index, $0)
-        }
-      }
-    }
+    let results = try await trim(stream.shards, of: stream, position, query, request)
     var done: [JSONValue] = []
     var problem: Problem?
     for result in results {
@@ -33,7 +26,7 @@ enum TrimHandlers {
       }
     }
     if var problem {
-      if !done.isEmpty, !isDryRun {
+      if !done.isEmpty {
         problem = Problem(
           .partlyApplied,
           "Only \(done.count) of \(results.count) shards were trimmed. Retry the request. "
@@ -47,7 +40,7 @@ enum TrimHandlers {
 
   /// `POST /v1/streams/{stream}/shards/{shard}:trim {"before":"500"}`.
   nonisolated(nonsending) static func trimShard(_ request: Request) async throws(Problem) {
-    let isDryRun = try request.query(["dry_run"]).flag("dry_run") ?? false
+    let query = try request.query(["dry_run", Consequences.parameter])
     let stream = try request.stream()
     let shard = try request.shard(of: stream)
     let position = try position(request, allowsOffset: true)
@@ -57,10 +50,41 @@ enum TrimHandlers {
         .beyondTail, "The offset is beyond the tail of the shard, which is \(shard.tail).",
         facts: [("tail", .text(shard.tail.description))])
     }
-    let document = try await request.call {
-      trim(shard, of: stream, position, isDryRun: isDryRun, request, reply: $0)
+    let results = try await trim([shard], of: stream, position, query, request)
+    request.respond(try results[0].get(), headers: Request.noCache)
+  }
+
+  /// Trims no shard unless the request accepts the consequences for all of them.
+  nonisolated(nonsending) private static func trim(
+    _ shards: [Shard], of stream: Stream, _ position: Position, _ query: Query, _ request: Request
+  ) async throws(Problem) -> [Result<JSONObject, Problem>] {
+    var consequences = try Consequences(query)
+    var ends: [(shard: Shard, offset: Offset)] = []
+    for shard in shards { ends.append((shard, try await offset(of: position, in: shard, request))) }
+    guard try query.flag("dry_run") != true else {
+      return ends.map { .success(preview(of: $0.shard, before: $0.offset)) }
     }
-    request.respond(document, headers: Request.noCache)
+    await consequences.addTrim(of: stream, before: ends, request)
+    try consequences.check()
+    return await request.wait { reply in
+      let all = JoinAll(ends.count, then: reply)
+      for (index, end) in ends.enumerated() {
+        trim(end.shard, of: stream, before: end.offset, request) { all.finish(index, $0) }
+      }
+    }
+  }
+
+  nonisolated(nonsending) private static func offset(
+    of position: Position, in shard: Shard, _ request: Request
+  ) async throws(Problem) -> Offset {
+    switch position {
+    case .offset(let offset): offset
+    case .tail: shard.tail
+    case .time(let time):
+      try await request.wait {
+        request.engine.find(time, in: shard, on: request.executor, reply: $0)
+      }.mapError { Problem($0) }.get()
+    }
   }
 
   private static func position(_ request: Request, allowsOffset: Bool) throws(Problem) -> Position {
@@ -84,7 +108,7 @@ enum TrimHandlers {
   }
 
   private static func trim(
-    _ shard: Shard, of stream: Stream, _ position: Position, isDryRun: Bool, _ request: Request,
+    _ shard: Shard, of stream: Stream, before offset: Offset, _ request: Request,
     reply: @escaping @Sendable (Result<JSONObject, Problem>) -> Void
   ) {
     let executor = request.executor
@@ -96,37 +120,23 @@ enum TrimHandlers {
         reply($0.map { document(of: shard, $0) }.mapError { Problem($0) })
       }
     }
-    @Sendable func trim(before offset: Offset) {
-      if isDryRun { return reply(.success(preview(of: shard, before: offset))) }
-      guard let table = engine.stream(of: stream.use)?.table, let queries else {
-        return delete(before: offset)
-      }
-      engine.findTrimLimit(of: shard, in: stream, on: executor) { limit in
-        guard offset > limit else { return delete(before: offset) }
-        let anyRow = RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1))
-        queries.rows(of: table, anyRow, fresh: true, on: executor) { result in
-          if let failure = result.failure {
-            let detail = "The table has not stored all rows of shard \(shard.index). "
-            return reply(.failure(Problem(.ownerUnavailable, detail + failure.message)))
-          }
-          engine.findTrimLimit(of: shard, in: stream, on: executor) { limit in
-            guard offset > limit else { return delete(before: offset) }
-            let detail =
-              "The table's source is in the middle of a snapshot or cannot be reached, and needs "
-              + "these records to find deleted rows. Let it finish, or delete the source."
-            reply(.failure(Problem(.ownerUnavailable, detail)))
-          }
-        }
-      }
+    guard let table = engine.stream(of: stream.use)?.table, let queries else {
+      return delete(before: offset)
     }
-    switch position {
-    case .offset(let offset): trim(before: offset)
-    case .tail: trim(before: shard.tail)
-    case .time(let time):
-      engine.find(time, in: shard, on: executor) {
-        switch $0 {
-        case .success(let offset): trim(before: offset)
-        case .failure(let error): reply(.failure(Problem(error)))
+    engine.findTrimLimit(of: shard, in: stream, on: executor) { limit in
+      guard offset > limit else { return delete(before: offset) }
+      let anyRow = RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1))
+      queries.rows(of: table, anyRow, fresh: true, on: executor) { result in
+        if let failure = result.failure {
+          let detail = "The table has not stored all rows of shard \(shard.index). "
+          return reply(.failure(Problem(.ownerUnavailable, detail + failure.message)))
+        }
+        engine.findTrimLimit(of: shard, in: stream, on: executor) { limit in
+          guard offset > limit else { return delete(before: offset) }
+          let detail =
+            "The table's source is in the middle of a snapshot or cannot be reached, and needs "
+            + "these records to find deleted rows. Let it finish, or delete the source."
+          reply(.failure(Problem(.ownerUnavailable, detail)))
         }
       }
     }

@@ -55,8 +55,9 @@ enum TableHandler {
     guard stream.table != nil, let reader = try ViewReader(of: stream, request) else { return [] }
     var result: [[UInt8]] = []
     for (index, key) in keys.enumerated() {
+      let row = RowsRequest(.key(.init(bytes: key)))
       let found = try await request.call {
-        reader.read(RowsRequest(.key(.init(bytes: key))), fresh: index == 0, then: $0)
+        index == 0 ? reader.readCurrent(row, then: $0) : reader.read(row, fresh: false, then: $0)
       }
       if !found.rows.isEmpty { result.append(key) }
     }

@@ -291,9 +291,7 @@ package final class AuditTrail: Sendable {
     let timer = executor.schedule(after: Self.maxWait) { [self] in
       fallBehind("the write is taking too long")
     }
-    var fields = StreamFields()
-    fields.retentionAge = .set(nil)
-    findStream(ResourceName.auditStream, fields, executor) { [self] found in
+    findStream(ResourceName.auditStream, StreamFields(), executor) { [self] found in
       switch found {
       case .failure(let error):
         timer.cancel()

@@ -70,8 +70,3 @@ extension FrameExtras {
     return FrameExtras(idempotencyKey: key, digest: digest)
   }
 }
-
-extension BodyDigest {
-  /// An idempotency key that starts with a control character, so it cannot collide with one from a request header.
-  var internalKey: String { "\u{1}\(String(high, radix: 36)).\(String(low, radix: 36))" }
-}

@@ -9,7 +9,7 @@ package enum DirectAppend {
     let (head, body) = (request.head, request.exchange.body)
     guard let stream = loop.engine.stream(named: head.streamName), stream.rows == nil,
       stream.quota == nil, stream.acceptsJSON, !loop.engine.hasExpired(stream),
-      !loop.engine.mayBeOutdated(stream: head.streamName),
+      !loop.engine.mayBeOutdated(stream: head.streamName), !loop.isReadingBacklog,
       head.shardIndex ?? 0 < stream.shards.count,
       let record = SingleRecord(
         json: body, key: request.value(of: head.keyField),

@@ -3,7 +3,7 @@ import EngineCore
 import Wire
 
 /// An offset as clients see it: `ORIGIN_POSITION`, each in 16 lower-case hexadecimal digits, so that offsets sort.
-/// After a record that was appended to a fork, `_BRANCH` follows.
+/// After a record that was appended to a fork, `_BRANCH` follows. After one that was appended since a restart, `-START` does.
 package struct DurableOffset: Equatable {
   /// The incarnation of the stream, or of the first stream in its chain of forks. After a restore, positions beyond the
   /// restored tail have the ID of the restore instead, which is greater.
@@ -13,12 +13,16 @@ package struct DurableOffset: Equatable {
   /// The incarnation of the fork that appended the previous record. The forks of a stream share their origin, but have
   /// different records at the same position.
   let branch: UInt64?
+  /// See `StartHistory.id(for:)`.
+  private let start: UInt64
 
   private static let digits = 16
 
   init(_ position: Offset, in stream: Stream) {
     self.position = position
     branch = stream.forkIncarnation(before: position)
+    let starts = stream.starts
+    start = starts.isEmpty ? 0 : starts.id(for: Cursor(incarnation: 0, place: .shard(0, position)))
     origin =
       stream.restores.isEmpty
       ? stream.origin
@@ -27,7 +31,10 @@ package struct DurableOffset: Equatable {
   }
 
   package init?(_ text: some StringProtocol) {
-    let parts = text.split(separator: "_", omittingEmptySubsequences: false)
+    let halves = text.split(separator: "-", maxSplits: 1, omittingEmptySubsequences: false)
+    guard let start = halves.count == 1 ? 0 : UInt64(halves[1], radix: 16) else { return nil }
+    self.start = start
+    let parts = halves[0].split(separator: "_", omittingEmptySubsequences: false)
     let isDigit = { (byte: UInt8) in "0123456789abcdef".utf8.contains(byte) }
     guard parts.count == 2 || parts.count == 3,
       parts.allSatisfy({ $0.utf8.count == Self.digits && $0.utf8.allSatisfy(isDigit) }),
@@ -39,7 +46,8 @@ package struct DurableOffset: Equatable {
 
   /// Every append response contains this text, so it is built with one allocation.
   var text: String {
-    let length = branch == nil ? 2 * Self.digits + 1 : 3 * Self.digits + 2
+    let partCount = 2 + (branch == nil ? 0 : 1) + (start == 0 ? 0 : 1)
+    let length = partCount * (Self.digits + 1) - 1
     return String(unsafeUninitializedCapacity: length) { target in
       func put(_ number: UInt64, at start: Int) {
         for index in 0..<Self.digits {
@@ -54,6 +62,10 @@ package struct DurableOffset: Equatable {
         target[2 * Self.digits + 1] = UInt8(ascii: "_")
         put(branch, at: 2 * Self.digits + 2)
       }
+      if start != 0 {
+        target[length - Self.digits - 1] = UInt8(ascii: "-")
+        put(start, at: length - Self.digits)
+      }
       return length
     }
   }
@@ -65,6 +77,7 @@ package struct DurableOffset: Equatable {
   package func belongs(to stream: Stream) -> Bool {
     let cursor = Cursor(incarnation: origin, place: .allShards([position]), isEnded: false)
     return stream.restores.validity(of: cursor, incarnation: stream.origin) == .valid
+      && stream.starts.tails(lostBy: cursor, afterStart: start) == nil
       && branch == stream.forkIncarnation(before: position)
   }
 }

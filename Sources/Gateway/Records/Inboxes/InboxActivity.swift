@@ -81,6 +81,25 @@ package struct RejectionStreak: Sendable {
   package var reason: InboxRejection.Reason
 }
 
+/// A correctly signed event that an inbox has rejected on this node, and has not stored since.
+package struct RefusedEvent: Sendable {
+  fileprivate static let countMax = 100
+
+  fileprivate var byteCount: Int
+  fileprivate var hash: UInt64
+  package var time: Timestamp
+  package var reason: InboxRejection.Reason
+
+  /// Hashes only both ends, because a large body would stall the event loop.
+  fileprivate static func hash(of body: ByteBuffer) -> UInt64 {
+    body.withUnsafeReadableBytes { bytes in
+      KeyHash.xxh64(
+        .init(rebasing: bytes.prefix(64 << 10)),
+        seed: KeyHash.xxh64(.init(rebasing: bytes.suffix(64 << 10))))
+    }
+  }
+}
+
 /// Thread-safe. Unverified requests never use up a limit that verified requests need.
 package final class InboxActivity: Sendable {
   private struct State {
@@ -90,6 +109,8 @@ package final class InboxActivity: Sendable {
     var requests = TokenBucket()
     var acceptedAt: Timestamp?
     var streak: RejectionStreak?
+    /// Oldest first.
+    var refused: [RefusedEvent] = []
   }
 
   let throttle = VerificationThrottle()
@@ -125,6 +146,23 @@ package final class InboxActivity: Sendable {
     }
     gateway.records.inboxCounts.withLock { add(to: &$0) }
   }
+
+  func noteRefused(_ body: ByteBuffer, _ reason: InboxRejection.Reason, at now: Timestamp) {
+    noteStored(body)
+    let event = RefusedEvent(
+      byteCount: body.readableBytes, hash: RefusedEvent.hash(of: body), time: now, reason: reason)
+    state.withLock { $0.refused = $0.refused.suffix(RefusedEvent.countMax - 1) + [event] }
+  }
+
+  func noteStored(_ body: ByteBuffer) {
+    state.withLock { state in
+      guard state.refused.contains(where: { $0.byteCount == body.readableBytes }) else { return }
+      let hash = RefusedEvent.hash(of: body)
+      state.refused.removeAll { $0.hash == hash }
+    }
+  }
+
+  package var lastRefused: RefusedEvent? { state.withLock { $0.refused.last } }
 
   func record(_ rejection: InboxRejection, from origin: RequestOrigin, of gateway: Gateway) {
     let reason = rejection.reason

@@ -8,6 +8,9 @@ package struct InboxEvent: Sendable {
   package static let idHeader = "delivery-id"
   package static let typeHeader = "event-type"
   private static let queryHeader = "query-string"
+  private static let partHeader = "part"
+  /// The part of a frame that is reserved for everything but a record's value.
+  private static let frameOverheadBytes = 128 << 10
   private static let repairsHeader = "replaced-surrogates"
 
   /// A response of nil stands for the usual response to an append.
@@ -33,6 +36,8 @@ package struct InboxEvent: Sendable {
   let key: InboxKey
   let message: InboxMessage
   let target: AppendTarget
+  /// The store's limit, above which an event is stored in parts.
+  let frameBytesMax: Int
 
   func convert() throws(Problem) -> Outcome {
     let content = try message.content()
@@ -62,7 +67,38 @@ package struct InboxEvent: Sendable {
     }
     let json = only.map { InboxBody.removing(verifier.settings.omitted, from: $0) }
     let value = verifier.settings.isRaw ? message.body : json ?? content
-    return .record(try target.batch(of: record(value, json: json, index: nil, shared)), response)
+    let record = try record(value, json: json, index: nil, shared)
+    let partBytes = max(frameBytesMax - Self.frameOverheadBytes, frameBytesMax / 2)
+    guard value.readableBytes > partBytes else {
+      return .record(try target.batch(of: record), response)
+    }
+    return .frames(try parts(of: record, bytes: partBytes), target.stream, response)
+  }
+
+  /// Divides the value among records of one shard. Each is deduplicated, so a retry stores only the missing ones.
+  private func parts(of record: InboxRecord, bytes: Int) throws(Problem) -> [SplitAppend.Frame] {
+    let shard = target.stream.shard(forKey: record.key, record.extras, rotation: target.rotation)
+    let fixed = AppendTarget(
+      stream: target.stream, shard: shard, rotation: 0, limits: target.limits, deadline: nil)
+    let count = (record.value.readableBytes + bytes - 1) / bytes
+    var rest = record.value
+    return try (1...count).map { number throws(Problem) in
+      var parts = record.parts
+      parts.setContentType(AppendBody.unknownType.utf8)
+      try parts.addHeader(
+        Self.partHeader.utf8, "\(number)/\(count)".utf8,
+        repeated: Problem(.badHeader, "The header \(Self.partHeader) is reserved for large events.")
+      )
+      let extras = record.extras.digest.map { digest in
+        Array("\(digest.high)\n\(digest.low)\n\(number)/\(count)".utf8)
+          .withUnsafeBytes(DeliveryKey.extras(for:))
+      }
+      let part = InboxRecord(
+        value: rest.readSlice(length: min(bytes, rest.readableBytes))!, parts: parts,
+        key: record.key, extras: extras ?? .none)
+      let draft = try fixed.batch(of: part).drafts[0].draft
+      return SplitAppend.Frame(shard: shard, draft: draft, sequence: .shard(shard.index))
+    }
   }
 
   /// Returns the JSON in the body. There are several documents only if the inbox splits NDJSON.

@@ -116,10 +116,9 @@ package struct InboxReceiver {
       bytesMax: Self.bodyBytesMax(verifier, request.limits))
   }
 
-  /// An inbox that splits accepts as much as an append, unless it would have to parse that for an unverified sender.
+  /// An inbox accepts as much as an append, unless it would have to parse that for an unverified sender.
   private static func bodyBytesMax(_ verifier: SenderVerifier, _ limits: RequestLimits) -> Int {
-    let acceptsBatches = verifier.settings.split != nil && !verifier.parsesBody
-    let usual = acceptsBatches ? limits.bodyBytesMax : limits.recordBytesMax
+    let usual = verifier.parsesBody ? limits.recordBytesMax : limits.bodyBytesMax
     return min(verifier.settings.bodyBytesMax ?? usual, limits.bodyBytesMax)
   }
 
@@ -130,12 +129,10 @@ package struct InboxReceiver {
     let bytesMax = bodyBytesMax(verifier, gateway.configuration.limits)
     guard bodyBytes <= bytesMax else {
       let limits = gateway.configuration.limits
-      let splits = verifier.settings.split != nil
       let inboxBytesMax =
-        verifier.settings.bodyBytesMax ?? (splits && verifier.parsesBody ? bytesMax : .max)
+        verifier.settings.bodyBytesMax ?? (verifier.parsesBody ? bytesMax : .max)
       let exceeded = [
         ("the inbox's limits.body_bytes", inboxBytesMax),
-        ("--record-bytes-max", splits ? .max : limits.recordBytesMax),
         ("--body-bytes-max", limits.bodyBytesMax),
       ].filter { $0.1 < bodyBytes }.map { $0.0 }.joined(separator: " and ")
       let size =
@@ -170,17 +167,23 @@ package struct InboxReceiver {
       ? request.exchange.hasBody(over: Self.smallBodyBytes)
       : verifier.keyKind != .token && bytes > Self.smallBodyBytes
     guard isLarge || verifier.keyKind == .publicKey else {
-      return try store(message, key: try verifier.verify(proof, message, activity.nonces, now: now))
+      return accept(message, key: try verifier.verify(proof, message, activity.nonces, now: now))
     }
     try activity.throttle.run(for: request, bytes: bytes, from: address) {
       [verifier, activity] () throws(InboxRejection) in
       try verifier.verify(proof, message, activity.nonces, now: now)
     } then: { result in
       do throws(InboxRejection) {
-        try store(message, key: try result.get())
+        accept(message, key: try result.get())
       } catch {
         handleUnverified(error)
       }
+    }
+  }
+
+  private func accept(_ message: InboxMessage, key: InboxKey) {
+    do throws(InboxRejection) { try store(message, key: key) } catch {
+      reject(error, isVerified: true)
     }
   }
 
@@ -204,9 +207,12 @@ package struct InboxReceiver {
         try request.countUse(readsMuch: false)
       }
       let appender = try Appender(request, to: stream, shard: nil)
+      var target = appender.target(advancesRotation: true)
+      // The sender chooses the size of its events, and may never retry one that is rejected.
+      target.limits.recordBytesMax = 2 * target.limits.bodyBytesMax
       let event = InboxEvent(
-        inbox: inbox.name, verifier: verifier, key: key, message: message,
-        target: appender.target(advancesRotation: true))
+        inbox: inbox.name, verifier: verifier, key: key, message: message, target: target,
+        frameBytesMax: request.engine.frameBytesMax)
       // Even a small array can make thousands of records.
       guard request.exchange.hasBody(over: Self.smallBodyBytes) || verifier.settings.split != nil
       else {
@@ -218,7 +224,7 @@ package struct InboxReceiver {
         do throws(Problem) {
           try submit(try outcome.get(), to: appender)
         } catch {
-          reject(InboxRejection(error))
+          reject(InboxRejection(error), isVerified: true)
         }
       }
     } catch {
@@ -233,18 +239,22 @@ package struct InboxReceiver {
       try stream.checkRows(frames.lazy.map { ($0.shard, $0.draft) })
       try SplitAppend(frames, to: stream, for: request, activity) { result in
         switch result {
-        case .failure(let problem): reject(InboxRejection(problem))
-        case .success(let receipt): (response ?? receipt).send(to: request)
+        case .failure(let problem): reject(InboxRejection(problem), isVerified: true)
+        case .success(let receipt):
+          activity.noteStored(request.exchange.body)
+          (response ?? receipt).send(to: request)
         }
       }.start()
     case .record(let batch, let response):
       try appender.append(batch) { [activity] request, result in
         switch result {
-        case .failure(let problem): Self.reject(InboxRejection(problem), request, activity)
+        case .failure(let problem):
+          Self.reject(InboxRejection(problem), isVerified: true, request, activity)
         case .success(.shards): preconditionFailure("one record is stored in one shard")
         case .success(.shard(let index, let appended)):
           let loop = request.loop
           activity.count(isDuplicate: appended.isDuplicate, of: loop.gateway)
+          activity.noteStored(request.exchange.body)
           if let response { return response.send(to: request) }
           AppendResponse.write(
             count: 1, isDuplicate: appended.isDuplicate,
@@ -255,11 +265,17 @@ package struct InboxReceiver {
     }
   }
 
-  private func reject(_ rejection: InboxRejection) { Self.reject(rejection, request, activity) }
+  private func reject(_ rejection: InboxRejection, isVerified: Bool = false) {
+    Self.reject(rejection, isVerified: isVerified, request, activity)
+  }
 
   private static func reject(
-    _ rejection: InboxRejection, _ request: Request, _ activity: InboxActivity
+    _ rejection: InboxRejection, isVerified: Bool, _ request: Request, _ activity: InboxActivity
   ) {
+    if isVerified {
+      let now = request.loop.gateway.clock.now
+      activity.noteRefused(request.exchange.body, rejection.reason, at: now)
+    }
     activity.record(rejection, from: RequestOrigin(request.exchange), of: request.loop.gateway)
     request.fail(rejection.problem)
   }

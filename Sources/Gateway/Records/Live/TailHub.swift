@@ -55,7 +55,8 @@ package final class TailHub {
       filter: sql?.spec)
     if let known = tails[key], known.isUsable { return known }
     let scope = ReadScope(
-      incarnation: stream.incarnation, shardIndex: shardIndex, mark: mark, restores: stream.restores
+      incarnation: stream.incarnation, shardIndex: shardIndex, mark: mark,
+      restores: stream.cursorHistory
     )
     let shards = shardIndex.map { [stream.shards[$0]] } ?? stream.shards
     let tail = StreamTail(scope, shards, sql: sql, on: self)

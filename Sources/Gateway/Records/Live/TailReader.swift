@@ -116,7 +116,7 @@ final class TailReader: SlotListMember, HistoryConsumer, ResponseProducer {
   private var scope: ReadScope {
     ReadScope(
       incarnation: request.stream.incarnation, shardIndex: request.shardIndex, mark: request.mark,
-      restores: request.stream.restores)
+      restores: request.stream.cursorHistory)
   }
 
   private var isStreamClosed: Bool { shards.allSatisfy { $0.finalTail != nil } }

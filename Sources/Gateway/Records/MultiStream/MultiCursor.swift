@@ -195,9 +195,12 @@ struct MultiCursor {
 
 extension MultiCursor.Entry {
   mutating func updateRestoreID(for stream: Stream) {
-    guard !stream.restores.isEmpty else { return }
-    let id = stream.restores.cursor(incarnation: incarnation, place: .allShards(offsets))
-      .incarnation
+    // The same start for all streams keeps the text short.
+    let mark = stream.starts.currentMark
+    guard !stream.restores.isEmpty || mark != 0 else { return }
+    let id =
+      stream.restores.cursor(incarnation: incarnation, place: .allShards(offsets))
+      .incarnation &+ mark
     restoreID = id == incarnation ? nil : id
   }
 }

@@ -336,7 +336,7 @@ final class MultiReader: LiveReader {
     let single = Cursor(
       incarnation: entry.restoreID ?? entry.incarnation, place: .allShards(entry.offsets),
       isEnded: false)
-    let validity = stream.restores.validity(of: single, incarnation: stream.incarnation)
+    let validity = stream.cursorHistory.validity(of: single, incarnation: stream.incarnation)
     guard entry.offsets.count == stream.shards.count, validity != .unknown else {
       throw Problem(
         .badCursor,
@@ -345,11 +345,11 @@ final class MultiReader: LiveReader {
     }
     if case .beyondRestore(let tails) = validity {
       entry.offsets = zip(entry.offsets, tails).map { min($0, $1) }
-      entry.updateRestoreID(for: stream)
       entry.stage = .announced
-      writer.cursor[stream.incarnation] = entry
-      writer.write("restored", identity(of: stream))
     }
+    entry.updateRestoreID(for: stream)
+    writer.cursor[stream.incarnation] = entry
+    if validity != .valid { writer.write("restored", identity(of: stream)) }
     for (offset, shard) in zip(entry.offsets, stream.shards) where offset > shard.tail {
       throw ReadProblem.beyondTail(offset, tail: shard.tail, shard: shard.index)
     }

@@ -88,7 +88,8 @@ struct ReadTarget {
   private var shardPath: String { "/v1/streams/\(stream.name)/shards/{shard}/records" }
   var tails: [Offset] { shards.map(\.tail) }
   var scope: ReadScope {
-    ReadScope(incarnation: stream.incarnation, shardIndex: shardIndex, restores: stream.restores)
+    ReadScope(
+      incarnation: stream.incarnation, shardIndex: shardIndex, restores: stream.cursorHistory)
   }
 
   private func replaced(by requested: UInt64) -> Problem {
@@ -105,7 +106,7 @@ struct ReadTarget {
   /// - Throws: `stream_replaced`, `bad_cursor` if the cursor is for other shards, or `beyond_tail` if it is past
   ///   records that were lost in a restore.
   func offsets(of cursor: Cursor) throws(Problem) -> [Offset] {
-    let validity = stream.restores.validity(of: cursor, incarnation: stream.incarnation)
+    let validity = stream.cursorHistory.validity(of: cursor, incarnation: stream.incarnation)
     if validity == .unknown { throw replaced(by: cursor.incarnation) }
     guard cursor.shardIndex == shardIndex, cursor.positions.count == shards.count else {
       let whose = cursor.shardIndex.map { "shard \($0)" } ?? "all shards"
@@ -122,7 +123,7 @@ struct ReadTarget {
     return Problem(
       .beyondTail,
       "The cursor is at offset \(positions[slot]) of shard \(shards[slot].index), but the stream "
-        + "\(stream.name) was restored from a backup that ends at \(restoredTails[slot]). The "
+        + "\(stream.name) was restored from a backup or snapshot that ends at \(restoredTails[slot]). The "
         + "records in between were lost. Continue with the cursor in this response.",
       facts: [
         ("shard", .number(shards[slot].index)), ("tail", .text(shards[slot].tail.description)),

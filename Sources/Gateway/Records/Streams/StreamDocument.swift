@@ -25,6 +25,7 @@ package enum StreamDocument {
       let setting: JSONValue = tier.local.map { ["local": .duration($0)] } ?? .null
       document["tier"] = .some(setting)
     }
+    if stream.hasDefaultAge { document["default_retention"] = true }
     if stream.table != nil { document["table"] = true }
     if let limits = LimitsDocument.value(spec.limits) { document["limits"] = limits }
     LifecycleDocument.write(stream, into: &document)

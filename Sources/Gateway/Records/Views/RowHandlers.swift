@@ -27,10 +27,17 @@ package enum RowHandlers {
         throw Query.invalid(
           name, "This parameter does not apply with `format`, which returns all rows.")
       }
-      let (name, fresh) = (try ViewReader(request).stream.name, try query.flag("fresh") ?? false)
-      let includesKey = try query.flag("include_key") ?? false
+      let (reader, fresh) = (try ViewReader(request), try query.flag("fresh") ?? true)
+      let includesKey = try query.flag("include_key")
       if request.isHead { return format.respondToProbe(request) }
-      try exporter(request, .view(name: name, fresh: fresh, includesKey: includesKey), format)
+      func export(includesKey: Bool) throws(Problem) {
+        try exporter(
+          request, .view(name: reader.stream.name, fresh: fresh, includesKey: includesKey), format)
+      }
+      if let includesKey { return try export(includesKey: includesKey) }
+      reader.findWhetherColumnsIdentifyRows(fresh: fresh) { result in
+        do throws(Problem) { try export(includesKey: !result.get()) } catch { request.fail(error) }
+      }
     }
   }
 
@@ -41,9 +48,8 @@ package enum RowHandlers {
     let filter = try RowFilter(query, of: request)
     if try followIfLive(request, query, keys: nil, filter: filter) { return }
     let (page, reader) = (try Page(query), try ViewReader(request))
-    let (after, fresh) = (
-      page.after.map { ByteBuffer(string: $0) }, try query.flag("fresh") ?? false
-    )
+    let after = page.after.map { ByteBuffer(string: $0) }
+    let fresh = try query.flag("fresh") ?? (after == nil)
     if let filter {
       return FilteredPage(request, reader, filter, rowsMax: page.size, bytesMax: pageBytesMax) {
         step, warnings in
@@ -126,7 +132,7 @@ package enum RowHandlers {
         }
       }
     }
-    find(keys[...], fresh: try query.flag("fresh") ?? false)
+    find(keys[...], fresh: try query.flag("fresh") ?? true)
   }
 
   /// Returns the keys that `text` can mean, in order of preference.
@@ -161,7 +167,7 @@ package enum RowHandlers {
       .rowNotFound,
       "The \(reader.view.kind.rawValue) \"\(reader.stream.name)\" has no "
         + (isFiltered ? "matching row with this key. " : "row with this key. ")
-        + "The key is \(rule). To include the latest records, add ?fresh=true.",
+        + "The key is \(rule).",
       facts: [("view", .text(reader.stream.name)), ("key", .text(key))])
     for warning in rows.warnings(about: reader.view) + filterWarnings {
       problem.detail += " " + warning

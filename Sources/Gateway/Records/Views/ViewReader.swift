@@ -31,13 +31,50 @@ package struct ViewReader {
     executor = request.executor
   }
 
-  /// - Parameter fresh: Whether to wait until the view includes the present tails of its inputs.
+  /// Reads rows for a request that has the parameter `fresh`.
+  /// - Parameter fresh: Whether the rows must include the present tails of the view's inputs.
   package func read(
     _ rows: RowsRequest, fresh: Bool, then: @escaping (Result<ViewRows, Problem>) -> Void
   ) {
-    let (confined, name) = (Confined(then, to: executor), view.name)
+    let (confined, view) = (Confined(then, to: executor), view)
     queries.rows(of: view, rows, fresh: fresh, on: executor) { result in
+      var result = result
+      if view.kind == .view, case .success(let page) = result, page.hasUpstreamBacklog {
+        result = .failure(
+          .stopped("A query or view that feeds this view has stopped with unprocessed records."))
+      }
+      confined.value(
+        result.mapError { failure in
+          var problem = Problem(failure, of: view.name)
+          if fresh, ![.notFound, .withheld].contains(failure) {
+            problem.detail += " To read rows that may be out of date, add ?fresh=false."
+          }
+          return problem
+        })
+    }
+  }
+
+  /// Reads rows once the view includes the present tails of its inputs, for a request that is about to change them.
+  package func readCurrent(_ rows: RowsRequest, then: @escaping (Result<ViewRows, Problem>) -> Void)
+  {
+    let (confined, name) = (Confined(then, to: executor), view.name)
+    queries.rows(of: view, rows, fresh: true, on: executor) { result in
       confined.value(result.mapError { Problem($0, of: name) })
+    }
+  }
+
+  /// Replies with whether the columns of a row tell it apart from all other rows, so that an export needs no key.
+  func findWhetherColumnsIdentifyRows(
+    fresh: Bool, then: @escaping (Result<Bool, Problem>) -> Void
+  ) {
+    // A source makes the key from the columns that it declares.
+    guard view.kind == .view else { return then(.success(stream.spec.columns != nil)) }
+    read(RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1)), fresh: fresh) { result in
+      findColumns { keys, columns in
+        let showsKey = !keys.isEmpty && !keys.contains("") || columns.contains("_key")
+        // The only row of a view without GROUP BY has this key.
+        then(result.map { showsKey || $0.rows.first?.key == ByteBuffer(string: "[]") })
+      }
     }
   }
 
@@ -60,7 +97,7 @@ package struct ViewReader {
 
   func cursor(at offsets: [Offset], mark: String? = nil, isEnded: Bool = false) -> Cursor {
     ReadScope(
-      incarnation: stream.incarnation, shardIndex: nil, mark: mark, restores: stream.restores
+      incarnation: stream.incarnation, shardIndex: nil, mark: mark, restores: stream.cursorHistory
     )
     .cursor(at: offsets, isEnded: isEnded)
   }

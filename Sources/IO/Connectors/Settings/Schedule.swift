@@ -22,6 +22,9 @@ package struct Schedule: Sendable, Equatable, CustomStringConvertible {
 
   package static let continuous = Schedule(rule: .continuous, description: "continuous")
 
+  /// The time between the runs of `every`.
+  package var period: Duration? { if case .every(let period) = rule { period } else { nil } }
+
   private init(rule: Rule, description: String) {
     self.rule = rule
     self.description = description

@@ -189,10 +189,11 @@ extension Connectors {
         }
         return different
       },
-      draft: { () throws(CatalogError) in
+      draft: { [engine = services.engine] () throws(CatalogError) in
         let settings = ConnectorSettings(
           type: typeName, sealedConfig: vault.seal(config, for: name),
           work: try fields.work(of: kind), schedule: fields.schedule.value ?? .continuous)
+        try settings.checkScheduleWithinRetention(engine)
         var draft = ConnectorDraft(streams: settings.streamsUsed, settings: settings.document)
         draft.createdBy = fields.createdBy
         return draft
@@ -226,10 +227,13 @@ extension Connectors {
         let (vault, renewals) = (services.vault, services.renewals)
         let client = fields.config.value == nil ? nil : fields.createdBy
         edit(connector, ifRevision: ifRevision, by: client, at: runExecutor, reply: reply) {
-          settings throws(CatalogError) in
+          [engine = services.engine] settings throws(CatalogError) in
           let before = settings
           settings.work = try fields.patched(settings.work)
           if case .set(let schedule) = fields.schedule { settings.schedule = schedule }
+          if settings.schedule != before.schedule {
+            try settings.checkScheduleWithinRetention(engine)
+          }
           if case .set(let patch) = fields.config {
             let old = try vault.config(of: connector, settings)
             guard let new = try? specification.unmasked(old.merging(patch), keeping: old) else {
@@ -377,5 +381,14 @@ extension Connectors.Shown {
     var shown = self
     shown.isNew = true
     return shown
+  }
+}
+
+extension ConnectorSettings {
+  fileprivate func checkScheduleWithinRetention(_ engine: Engine) throws(CatalogError) {
+    // A destination that overwrites its table is meant to have only the retained records.
+    guard case .sink(let plan) = work, plan.mode != .overwrite else { return }
+    try engine.stream(named: plan.stream)?.checkKeepsRecords(
+      for: schedule.period, field: "schedule")
   }
 }

@@ -19,8 +19,10 @@ extension ConnectorView {
     let isFinished = state == "completed" && !isScheduled
     let records = isFinished ? 0 : lag ?? stream.countRecords(from: sinkPosition?.stream?.offsets)
     let isStopped = (state == "paused" || state == "failed") && !isScheduled
-    return PendingWork(
+    var work = PendingWork(
       records: records, isInProgress: records > 0 && !isStopped,
       position: sinkPosition?.stream?.offsets)
+    if isFinished { work.neededFrom = stream.shards.map(\.tail) }
+    return work
   }
 }

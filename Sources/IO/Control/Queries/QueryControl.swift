@@ -19,6 +19,9 @@ extension Queries {
     self.init(
       engine: engine, runner: runner, clock: clock, tuning: tuning, adoptReplacement: adopt,
       reportGap: { engine.setComplete(false, ofTable: $0, on: $1) { _ in } },
+      keepRejections: { query, executor, reply in
+        engine.addRejectedStream(to: query, on: executor) { reply($0.failure) }
+      },
       driveErasures: { runner, queries in
         let driver = StateErasureDriver(runner, of: queries)
         return { driver.wake() }

@@ -22,7 +22,7 @@ enum CSVLine {
       case "\"":
         SQLValue.decoding(json: cell) {
           if case .text(let text) = $0 {
-            CSVCell.write(text, escapesFormulas: escapesFormulas, into: &buffer)
+            CSVCell.write(text, escapesFormulas: escapesFormulas, isString: true, into: &buffer)
           }
         }
       default: buffer.writeBytes(cell)

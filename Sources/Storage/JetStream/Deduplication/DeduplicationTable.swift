@@ -2,7 +2,8 @@
 import StorageCore
 import Wire
 
-/// Depends only on the log, so all nodes that read the same frames build the same table.
+/// Depends only on the log, so all nodes that read the same frames build the same table, apart from the keys
+/// of their `KeyAllowance`.
 package struct DeduplicationTable: Sendable {
   /// The number of batches per producer that can be deduplicated.
   static let batchesKept = 5
@@ -33,7 +34,8 @@ package struct DeduplicationTable: Sendable {
     keys.append(keyOf: stamp)
     keys.deliveries.expire(before: stamp.timestamp.earlier(by: Self.deliveriesKept))
     guard stamp.extras.idempotencyKey != nil else { return }
-    keys.requests.expire(before: stamp.timestamp.earlier(by: Self.keysKept))
+    keys.requests.expire(
+      before: stamp.timestamp.earlier(by: Self.keysKept), allowance: KeyAllowance.perShard)
   }
 
   /// Adds a key from a snapshot.

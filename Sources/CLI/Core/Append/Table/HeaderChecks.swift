@@ -58,7 +58,7 @@ struct HeaderChecks {
           + "--skip \(line - 1) to confirm")
     }
     checkSeparator(line: line)
-    if options.header == nil { checkNames(line: line) }
+    if options.header == nil { try checkNames(line: line) }
     if Self.startsWithLabels(body), let row = body.first, row.cells != names {
       let rowLine = text.line + row.line
       text.warn(
@@ -157,12 +157,12 @@ struct HeaderChecks {
     }
   }
 
-  private func checkNames(line: Int) {
+  private func checkNames(line: Int) throws(CommandError) {
     if isHeaderData {
-      return text.warn(
-        once: "header", line: line,
-        "this line looks like data, but is used as the header; if the file has no header, name "
-          + "the columns with --header A,B,…")
+      throw text.error(
+        "this line looks like data, not like a header", line: line,
+        hint: "If the file has no header, name the columns with --header A,B,… If this line is the "
+          + "header, use --skip \(line) and repeat its names in --header.")
     }
     if names[0].hasPrefix("# "), !names[0].hasPrefix("# of ") {
       text.warn(

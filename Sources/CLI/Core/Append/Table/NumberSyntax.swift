@@ -16,6 +16,10 @@ enum CellKind: Int, CaseIterable {
   case identifier
   /// A number whose separators differ from the expected ones, such as `1,200.50` or `12,5`.
   case formatted
+  /// `true`, `false`, or a JSON object or array.
+  case json
+  /// A number or boolean whose quotes mark it as a string.
+  case quoted
   case text
 }
 

@@ -5,6 +5,7 @@ struct RowScanner {
     /// Excludes the enclosing quotes, or the spaces around an unquoted cell.
     var range: Range<Int>
     var hasEscapedQuotes = false
+    var isQuoted = false
 
     func content(in bytes: UnsafeRawBufferPointer) -> [UInt8] {
       var isEscape = false
@@ -128,7 +129,7 @@ struct RowScanner {
     while let found = bytes[slice: 0..<limit].find(.quote, from: index) {
       guard found + 1 < bytes.count || isFinal else { return nil }
       guard found + 1 < bytes.count, bytes[found + 1] == .quote else {
-        return Cell(range: (start + 1)..<found, hasEscapedQuotes: index > start + 1)
+        return Cell(range: (start + 1)..<found, hasEscapedQuotes: index > start + 1, isQuoted: true)
       }
       index = found + 2
     }

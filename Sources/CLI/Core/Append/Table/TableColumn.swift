@@ -10,17 +10,20 @@ package enum ColumnType: Character {
   case number = "n"
   /// Numbers, in a column where the dot is known to be a decimal point.
   case fractional = "f"
+  /// Booleans, objects and arrays, written as JSON.
+  case json = "j"
   /// Each cell gets its own type. Only a resume file can select this, and never a sample.
   case perCell = "c"
 
-  /// Whether a cell of this kind is written as a number.
+  /// Whether a cell of this kind is not written as a string.
   @inline(__always)
   func accepts(_ kind: CellKind) -> Bool {
     switch kind {
-    case .integer, .decimal: self != .string
+    case .integer, .decimal: self != .string && self != .json
     case .float: self == .number || self == .fractional
     case .bareExponent, .ambiguous: self == .fractional
-    case .identifier, .formatted, .text: false
+    case .json: self == .json
+    case .identifier, .formatted, .text, .quoted: false
     }
   }
 }
@@ -68,7 +71,7 @@ struct ColumnSample {
         firstPadded = (cell.excerpt, line)
       }
     }
-    if kind == .text, firstText == nil { firstText = (cell.excerpt, line) }
+    if kind == .text || kind == .json, firstText == nil { firstText = (cell.excerpt, line) }
     if kind == .formatted || kind == .ambiguous, firstFormatted == nil {
       firstFormatted = (cell.excerpt, line)
     }
@@ -78,7 +81,11 @@ struct ColumnSample {
 
   /// A column holds numbers only if all of its values are numbers.
   var type: ColumnType {
-    if count(.identifier, .formatted, .text) > 0 { return .string }
+    let total = counts.reduce(0, +)
+    if total > 0, count(.json) == total { return .json }
+    // The quotes say which cells are strings, so numbers can stay numbers beside them.
+    if total > 0, count(.quoted) == total { return .string }
+    if count(.identifier, .formatted, .text, .json) > 0 { return .string }
     if count(.decimal, .float) > 0 { return .fractional }
     if count(.bareExponent, .ambiguous) > 0 { return .string }
     return count(.integer) > 0 ? .number : .undecided
@@ -107,7 +114,7 @@ struct ColumnSample {
       )
     }
     let numbers = count(.integer, .decimal, .float, .ambiguous, .formatted)
-    guard count(.identifier) == 0, numbers >= max(1, count(.text)) else { return nil }
+    guard count(.identifier) == 0, numbers >= max(1, count(.text, .json)) else { return nil }
     if let (cell, line) = firstFormatted, count(.formatted) > 0 || count(.text) == 0 {
       let lastMark = cell.lastIndex { !$0.isNumber } ?? cell.startIndex
       let mayBeThousands = cell[lastMark...].count == 4

@@ -38,6 +38,8 @@ package final class TableReader: RecordReader {
   private var sampleDeadline: Duration?
   /// Whether the first record had empty cells beyond the header's width.
   private var hasExtraCells: Bool?
+  /// Whether the sample has quotes only where Millrace's exports do, so that they tell `"5"` from `5` and `""` from null.
+  private var quotesMarkStrings = false
 
   /// - Parameter resumedTypes: The `initialTypes` of the interrupted run, which take precedence over the sample.
   init(_ options: TableOptions, resumedTypes: [ColumnType]) {
@@ -110,10 +112,27 @@ package final class TableReader: RecordReader {
       body = (header.end, header.nextLine)
     }
     try HeaderChecks(text, layout, options).run()
+    quotesMarkStrings = hasOnlyNeededQuotes(sample, from: layout.start.offset, isFinal: isFinal)
     try nameColumns(options.header ?? layout.rows[0].cells, text)
     text.consume(body.offset, lines: body.line)
     chooseTypes(from: sample[slice: body.offset..<sample.count], isFinal: isFinal, text)
     return nil
+  }
+
+  /// Many programs quote all cells, or all text, or the header.
+  private func hasOnlyNeededQuotes(_ sample: UnsafeRawBufferPointer, from start: Int, isFinal: Bool)
+    -> Bool
+  {
+    var offset = start
+    while let row = try? scanner.scan(sample, from: offset, isFinal: isFinal) {
+      for cell in scanner.cells where cell.isQuoted {
+        let bytes = sample[slice: cell.range]
+        guard CSVCell.needsQuotes(bytes) || CSVCell.looksTyped(bytes) || bytes.contains(separator)
+        else { return false }
+      }
+      offset = row.end
+    }
+    return true
   }
 
   /// Makes the names unique: an empty third name becomes `column_3`, and a second `a` becomes `a_2`.
@@ -127,7 +146,9 @@ package final class TableReader: RecordReader {
     var used = Set<String>()
     var lastSuffixes: [String: Int] = [:]
     for (index, cell) in names.enumerated() {
-      let base = cell.isEmpty ? "column_\(index + 1)" : cell
+      let base =
+        cell.isEmpty
+        ? "column_\(index + 1)" : Array(cell.utf8).withUnsafeBytes { CSVCell.unescaped($0).string }
       var name = base
       while used.contains(name) || (name != cell && given.contains(name)) {
         lastSuffixes[base, default: 1] += 1
@@ -159,7 +180,7 @@ package final class TableReader: RecordReader {
       if !isTooWide(sample), !isRepeatedHeader(sample), !isComment(sample) {
         for (index, cell) in scanner.cells.prefix(columns.count).enumerated() {
           let bytes = sample[slice: cell.range]
-          if !isNull(bytes) { samples[index].add(bytes, numbers.kind(of: bytes), line: line) }
+          if !isNull(bytes) { samples[index].add(bytes, kind(of: cell, in: sample), line: line) }
         }
       }
       (offset, line) = (row.end, line + row.lineCount)
@@ -192,6 +213,20 @@ package final class TableReader: RecordReader {
 
   private func isNull(_ cell: UnsafeRawBufferPointer) -> Bool {
     cell.isEmpty || options.nullValues.contains { $0.elementsEqual(cell) }
+  }
+
+  /// Classifies a cell that is not empty.
+  private func kind(of cell: RowScanner.Cell, in window: UnsafeRawBufferPointer) -> CellKind {
+    let bytes = window[slice: cell.range]
+    if cell.isQuoted, quotesMarkStrings, CSVCell.looksTyped(bytes) { return .quoted }
+    let kind = numbers.kind(of: bytes)
+    guard kind == .text else { return kind }
+    guard bytes[0] == UInt8(ascii: "{") || bytes[0] == UInt8(ascii: "[") else {
+      return bytes.elementsEqual("true".utf8) || bytes.elementsEqual("false".utf8) ? .json : .text
+    }
+    return cell.content(in: window).withUnsafeBytes {
+      !$0.contains(where: \.isLineBreak) && (try? JSONScanner.value($0)) != nil ? .json : .text
+    }
   }
 
   private func isTooWide(_ bytes: UnsafeRawBufferPointer) -> Bool {
@@ -273,13 +308,22 @@ package final class TableReader: RecordReader {
       if body.writerIndex > start { body.writeInteger(UInt8.comma) }
       body.writeBytes(columns[index].encodedName)
       if isNull(bytes) {
-        body.writeStaticString("null")
-      } else if columns[index].type != .string, isNumber(bytes, inColumn: index, text) {
-        numbers.write(bytes, into: &body)
+        let isEmptyString =
+          bytes.isEmpty && cell.isQuoted && quotesMarkStrings
+          && [.string, .undecided].contains(columns[index].type)
+        body.writeStaticString(isEmptyString ? "\"\"" : "null")
+      } else if columns[index].type != .string, isTyped(cell, inColumn: index, text) {
+        if columns[index].type == .json {
+          body.writeBytes(cell.content(in: window))
+        } else {
+          numbers.write(bytes, into: &body)
+        }
       } else if cell.hasEscapedQuotes {
-        cell.content(in: window).withUnsafeBytes { JSONText.writeEscapedString($0, into: &body) }
+        cell.content(in: window).withUnsafeBytes {
+          JSONText.writeEscapedString(CSVCell.unescaped($0), into: &body)
+        }
       } else {
-        JSONText.writeEscapedString(bytes, into: &body)
+        JSONText.writeEscapedString(CSVCell.unescaped(bytes), into: &body)
       }
     }
     body.writeStaticString("}")
@@ -294,11 +338,14 @@ package final class TableReader: RecordReader {
         + "\(headerLine)")
   }
 
-  /// Decides the type of a column at its first value, and warns if a cell disagrees with a numeric column.
-  private func isNumber(_ cell: UnsafeRawBufferPointer, inColumn index: Int, _ text: InputText)
-    -> Bool
-  {
-    let kind = numbers.kind(of: cell)
+  /// Returns whether the cell is not written as a string. Decides the type of a column at its first value, and warns if
+  /// a cell disagrees with it.
+  private func isTyped(_ scanned: RowScanner.Cell, inColumn index: Int, _ text: InputText) -> Bool {
+    let cell = text.window[slice: scanned.range]
+    var kind = kind(of: scanned, in: text.window)
+    if kind == .quoted, !options.numberColumns.isDisjoint(with: [columns[index].name, "*"]) {
+      kind = numbers.kind(of: cell)
+    }
     if columns[index].type == .undecided {
       var sample = ColumnSample()
       sample.add(cell, kind, line: text.line)
@@ -306,11 +353,11 @@ package final class TableReader: RecordReader {
     }
     let type = columns[index].type
     if type.accepts(kind) { return true }
-    if type == .number || type == .fractional {
+    if [.number, .fractional, .json].contains(type), kind != .quoted {
       text.warn(
         once: "type \(index)",
-        "column \"\(columns[index].name)\" holds numbers, but cells such as \"\(cell.excerpt)\" "
-          + "are stored as strings; \(columns[index].textAdvice)")
+        "column \"\(columns[index].name)\" holds \(type == .json ? "JSON values" : "numbers"), but "
+          + "cells such as \"\(cell.excerpt)\" are stored as strings; \(columns[index].textAdvice)")
     }
     return false
   }

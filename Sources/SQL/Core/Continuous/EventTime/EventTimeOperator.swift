@@ -12,6 +12,8 @@ protocol TimeGrouping: AnyObject {
   func begin(at watermark: Int64) throws(SQLError)
   /// Whether every window or interval that the record belongs to has closed.
   func isLate(_ row: RecordRow, time: Int64, in table: TimedTable) throws(SQLError) -> Bool
+  /// Whether a record that is not late can also belong to a window or interval that has closed. Call it before `add`.
+  func isPartlyLate(_ row: RecordRow, time: Int64, in table: TimedTable) throws(SQLError) -> Bool
   /// Stores a record that is not late. Has no effect if it throws an error that the record caused.
   func add(_ row: RecordRow, time: Int64, to table: TimedTable) throws(SQLError)
   /// Ends a series of calls of `add`.
@@ -147,8 +149,15 @@ final class EventTimeOperator: ContinuousOperator {
             if try grouping.isLate(row, time: time, in: table) {
               reject(row, of: table, .late, Self.explainLate(time, watermark: watermark), output)
             } else {
+              let isPartlyLate =
+                time < watermark ? try grouping.isPartlyLate(row, time: time, in: table) : false
               try immediate?.writeMatches(of: row, time: time, in: table, to: output)
               try grouping.add(row, time: time, to: table)
+              guard isPartlyLate else { break }
+              let message =
+                Self.explainLate(time, watermark: watermark)
+                + " The record counts only in the windows or intervals that were still open."
+              reject(row, of: table, .late, message, output)
             }
           }
         } catch {

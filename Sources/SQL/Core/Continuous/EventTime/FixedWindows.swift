@@ -7,6 +7,7 @@ import Wire
 final class FixedWindows: TimeGrouping {
   private let grid: WindowGrid
   private var earliestOpen = EventTime.beforeAll
+  private var watermark = EventTime.beforeAll
   private let tables: [TimedTable]
   private let state: StateFile
 
@@ -17,10 +18,16 @@ final class FixedWindows: TimeGrouping {
   }
 
   func begin(at watermark: Int64) {
+    self.watermark = watermark
     earliestOpen = grid.firstWindow(endingAfter: watermark).lowerBound
   }
 
   func isLate(_ row: RecordRow, time: Int64, in table: TimedTable) -> Bool { time < earliestOpen }
+
+  func isPartlyLate(_ row: RecordRow, time: Int64, in table: TimedTable) -> Bool {
+    let first = grid.firstWindow(endingAfter: time)
+    return first.contains(time) && first.upperBound <= watermark
+  }
 
   func add(_ row: RecordRow, time: Int64, to table: TimedTable) throws(SQLError) {
     try table.add(row, time: time)

@@ -48,6 +48,11 @@ final class IntervalJoin: TimeGrouping {
     return time + join.before < earliestOpen
   }
 
+  /// The earliest source record whose interval contains a joined record is `after` before it.
+  func isPartlyLate(_ row: RecordRow, time: Int64, in table: TimedTable) -> Bool {
+    joined.first { $0.table === table }.map { time - $0.after < earliestOpen } ?? false
+  }
+
   func add(_ row: RecordRow, time: Int64, to table: TimedTable) throws(SQLError) {
     try table.add(row, time: time)
   }

@@ -49,6 +49,13 @@ final class SessionWindows: TimeGrouping {
     return try sessions(of: Array(group.rawBytes), overlapping: time..<time + gap).isEmpty
   }
 
+  /// Closed sessions leave no trace, so a record behind the watermark may belong to one, unless it is in an open one.
+  func isPartlyLate(_ row: RecordRow, time: Int64, in table: TimedTable) throws(SQLError) -> Bool {
+    try flush()
+    try setGroup(of: row)
+    return try sessions(of: Array(group.rawBytes), overlapping: time..<time + 1).isEmpty
+  }
+
   private func setGroup(of row: RecordRow) throws(SQLError) {
     key.clear()
     try by?.evaluate(for: row) { GroupKey.write(single: $0, isAlwaysText: false, into: &key) }

@@ -1,0 +1,130 @@
+// What a request would discard or duplicate. The request is rejected until it accepts that with `force=true`.
+import IO
+import Wire
+
+struct Consequences {
+  static let parameter = "force"
+  private static let namesMax = 5
+
+  private let isAccepted: Bool
+  private var sentences: [String] = []
+
+  init(_ query: Query) throws(Problem) { isAccepted = try query.flag(Self.parameter) ?? false }
+
+  /// False if finding the consequences can be skipped.
+  var mustBeChecked: Bool { !isAccepted }
+
+  mutating func add(_ sentence: String) { sentences.append(sentence) }
+
+  /// - Throws: `force_required` with all consequences, so that accepting one does not accept another unseen.
+  func check() throws(Problem) {
+    guard mustBeChecked, !sentences.isEmpty else { return }
+    throw Problem(
+      .forceRequired,
+      sentences.joined(separator: " ") + " Nothing was changed. To accept that, add ?force=true.")
+  }
+
+  private static func list(_ names: [String]) -> String {
+    let distinct = Set(names).sorted()
+    return distinct.prefix(namesMax).joined(separator: ", ")
+      + (distinct.count > namesMax ? " and \(distinct.count - namesMax) more" : "")
+  }
+}
+
+extension Consequences {
+  /// Adds the readers that need records before the end that is given for each shard.
+  nonisolated(nonsending) mutating func addTrim(
+    of stream: Stream, before ends: [(shard: Shard, offset: Offset)], _ request: Request
+  ) async {
+    guard mustBeChecked else { return }
+    let _: CatalogError? = await request.wait {
+      request.engine.refreshCatalog(on: request.executor, then: $0)
+    }
+    let answers = await request.wait {
+      PendingWorkCall(request.engine).askReaders(of: stream, on: request.executor, reply: $0)
+    }
+    let behind = answers.filter { _, work in
+      ends.contains { max(work.firstNeeded(in: $0.shard), $0.shard.earliest) < $0.offset }
+    }
+    guard !behind.isEmpty else { return }
+    let names = behind.map { reader, _ in
+      let resource = HealthProblem.Resource.Kind(rawValue: reader.resourceKind.rawValue).map {
+        HealthProblem.Resource(kind: $0, name: reader.name)
+      }
+      let kind = reader.resourceKind.rawValue
+      return resource?.isVisible(to: request.access.scopes) == true
+        ? "the \(kind) \(reader.name)" : "a \(kind)"
+    }
+    add(
+      "The trim would delete records that these readers have not processed, or that have failed "
+        + "and can still be replayed: \(Self.list(names)).")
+  }
+
+  /// Adds what a reset or a rebuild could not compute again.
+  nonisolated(nonsending) mutating func addNewState(
+    of query: ContinuousQuery, startsAtTail: Bool, _ request: Request
+  ) async throws(Problem) {
+    // After a restore from the bucket, there is no state left to lose.
+    guard mustBeChecked, !query.spec.needsReset else { return }
+    let engine = request.engine
+    try await request.refreshShards(
+      query.currentInputs.flatMap { engine.stream(of: $0.stream)?.shards ?? [] },
+      within: .seconds(5))
+    let sql = query.spec.settings["sql"]?.asString ?? ""
+    let noun = query.kind.rawValue
+    let shortened = query.currentInputs.filter { input in
+      guard let stream = engine.stream(of: input.stream) else { return true }
+      let readsRows =
+        input.isTable || input.isView && !sql.contains(stream.name + HistoryName.suffix)
+      return !readsRows && zip(stream.shards, input.start).contains { $0.earliest > $1 }
+    }
+    if !shortened.isEmpty {
+      add(
+        "Records that the \(noun) has read were deleted from "
+          + "\(Self.list(shortened.map(\.stream.name))), so its new state would lack them, and its "
+          + "current state may be their only copy.")
+    } else if startsAtTail {
+      add("The \(noun) starts at the tail, so its new state would lack all records so far.")
+    }
+  }
+
+  nonisolated(nonsending) mutating func addRepeatedOutput(
+    of query: ContinuousQuery, _ request: Request
+  ) async throws(Problem) {
+    guard mustBeChecked, query.kind == .query, let output = request.engine.output(of: query)
+    else { return }
+    try await request.refreshShards(output.shards)
+    guard output.shards.contains(where: { $0.tail > .zero }) else { return }
+    add("The query would append its results to \(output.name) a second time.")
+  }
+
+  nonisolated(nonsending) mutating func addReset(
+    of connector: Connector, replacesRows: Bool, _ request: Request
+  ) async throws(Problem) {
+    guard mustBeChecked, let settings = ConnectorSettings(connector.spec.settings) else { return }
+    let plain = connector.spec.streams.compactMap(request.engine.stream(of:)).filter {
+      $0.rows == nil
+    }
+    try await request.refreshShards(plain.flatMap(\.shards))
+    guard case .sink(let plan) = settings.work else {
+      let filled = plain.filter { $0.shards.contains { $0.tail > .zero } }.map(\.name)
+      guard !filled.isEmpty else { return }
+      return add("The source would append its records to \(Self.list(filled)) a second time.")
+    }
+    if replacesRows {
+      let isShortened =
+        plain.contains { $0.shards.contains { $0.earliest > .zero } }
+        || connector.spec.streams.contains { request.engine.stream(of: $0) == nil }
+      guard isShortened else { return }
+      return add(
+        "Records were deleted from \(plan.stream), so the destination would lose their rows.")
+    }
+    guard plan.mode == .append else { return }
+    let connectors = try request.connectors()
+    let checkpoint = try? await request.call {
+      connectors.checkpoint(of: connector, on: request.executor, reply: $0)
+    }
+    guard checkpoint != nil || settings.lostGeneration == settings.generation else { return }
+    add("The destination would receive the records of \(plan.stream) a second time.")
+  }
+}
