@@ -145,7 +145,7 @@ struct SQLiteKeyTables {
     ]
   }
 
-  /// Deletes the keys that are too old for any allowance, and the earlier ones of `surplus` that have had their minimum time.
+  /// Deletes the keys before `time` that precede the end of a surplus or are too old for any allowance.
   func delete(before time: Timestamp, surplus: [(shard: ShardID, end: Offset)]) throws(MetaError) {
     for table in ["keys", "key_blocks"] {
       let delete = try database.prepare("DELETE FROM \(table) WHERE timestamp < ?")

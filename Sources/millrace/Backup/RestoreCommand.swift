@@ -25,8 +25,8 @@ struct RestoreCommand: AsyncParsableCommand {
       The command then verifies the restored data. If the data was already corrupt when the backup \
       was taken, the command lists the corruption and keeps DIR.
 
-      If the backup has tiered streams, pass the server's --tier-* settings. The command checks that \
-      the bucket still has their records, and restores nothing otherwise.
+      If the backup has tiered streams, pass the server's --tier-* settings. The command checks \
+      that the bucket still has their records, and restores nothing otherwise.
 
       The command repeats the erasures that were made after the backup. It finds them in the file \
       given with --erasure-list, and in the bucket if you pass the server's --tier-* settings.

@@ -11,7 +11,8 @@ enum StartsFile {
     var stored = (try? SmallFile.read(file, bytesMax: 1 << 30)).map { ByteBuffer(bytes: $0) }
     let checksum = stored?.readInteger(as: UInt32.self)
     if checksum != stored?.withUnsafeReadableBytes({ CRC32C.checksum($0) }) { stored?.clear() }
-    var history = engine.recordStart(after: stored, random: .random(in: 0 ... .max))
+    var random = SystemRandomNumberGenerator()
+    var history = engine.recordStart(after: stored, random: random.next())
     var content = ByteBuffer(integer: history.withUnsafeReadableBytes { CRC32C.checksum($0) })
     content.writeBuffer(&history)
     do {

@@ -145,7 +145,8 @@ struct ConsumeCommand: ClientCommand {
         "the output is a pipe, so records would be acknowledged even if the next program fails "
           + "or, like `head`, never reads them",
         hint: "Add --ack to accept that, or use --exec to acknowledge each record after its "
-          + "command has succeeded. To look at records without consuming them, use `millrace read`.",
+          + "command has succeeded. To look at records without consuming them, use "
+          + "`millrace read`.",
         code: ExitCodes.usage)
     }
     let found = try find(client)

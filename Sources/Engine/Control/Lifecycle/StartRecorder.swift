@@ -9,8 +9,8 @@ extension Engine {
   /// Call it before the first append, and before any stream is created.
   /// - Parameters:
   ///   - stored: The result of the previous call. Without it, only a rollback just before this start is detected.
-  ///   - random: Separates this start from a lost one if the clock is wrong, and decides how many shard IDs are skipped,
-  ///     because the lost streams had the next ones as their incarnations.
+  ///   - random: Separates this start from a lost one if the clock is wrong, and decides how many shard IDs are
+  ///     skipped, because the lost streams had the next ones as their incarnations.
   package func recordStart(after stored: ByteBuffer?, random: UInt16) -> ByteBuffer {
     var reader = PeerReader(stored ?? ByteBuffer())
     let previousID = (try? reader.number()) ?? 0

@@ -7,8 +7,8 @@ extension StreamSpec {
     throw .invalid(
       field: "tier.local",
       reason: "retention.age covers both tiers, and would delete records after "
-        + "\(DurationText.format(age)), before the \(DurationText.format(local)) of tier.local have "
-        + "passed. Set a longer retention.age or null, or a shorter tier.local.")
+        + "\(DurationText.format(age)), before the \(DurationText.format(local)) of tier.local "
+        + "have passed. Set a longer retention.age or null, or a shorter tier.local.")
   }
 }
 

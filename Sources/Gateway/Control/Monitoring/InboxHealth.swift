@@ -139,7 +139,8 @@ enum InboxHealth {
       nextStep:
         "See the details with `millrace inboxes rejections \(inbox.name)`, and \(remedy). "
         + (isGenuine
-          ? "Then have the sender deliver the event again. The problem ends with that, or after a day."
+          ? "Then have the sender deliver the event again. The problem ends with that, or after "
+            + "a day."
           : "The problem ends with the next accepted event."),
       stream: inbox.spec.stream)
   }

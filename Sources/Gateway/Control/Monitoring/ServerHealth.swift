@@ -52,7 +52,7 @@ struct ServerHealth {
     let isCluster = engine.isClustered
     let next =
       isCluster
-      ? "Set or shorten the retention of large streams, or raise the storage limit of the NATS servers."
+      ? "Set or shorten the retention of large streams, or raise the storage limit of NATS."
       : "Free disk space, set or shorten the retention of large streams, or use a larger disk."
     if isFull {
       return add(.diskFull, .critical, "The disk is full, so appends are rejected.", next: next)
@@ -92,10 +92,11 @@ struct ServerHealth {
       case let streams = gateway.monitor.storageTrend.withLock({ $0.growingStreams }),
       !streams.isEmpty
     else { return }
-    let list = streams.map { "\($0.name) (by \(max(1, $0.bytes >> 20)) MiB)" }
+    let list = streams.map { "\($0.name) (by \(max(1, $0.bytes >> 20)) MiB)" }.joined(
+      separator: ", ")
     for index in problems.indices {
       problems[index].quoting = (
-        "\(problems[index].message) These streams have grown most: \(list.joined(separator: ", ")).",
+        "\(problems[index].message) These streams have grown most: \(list).",
         { scopes in
           scopes.isAdmin || streams.allSatisfy { scopes.allow(.anyOfStreams, on: $0.name) }
         }

@@ -3,7 +3,8 @@ import EngineCore
 import Wire
 
 /// An offset as clients see it: `ORIGIN_POSITION`, each in 16 lower-case hexadecimal digits, so that offsets sort.
-/// After a record that was appended to a fork, `_BRANCH` follows. After one that was appended since a restart, `-START` does.
+/// After a record that was appended to a fork, `_BRANCH` follows. After one that was appended since a restart,
+/// `-START` follows.
 package struct DurableOffset: Equatable {
   /// The incarnation of the stream, or of the first stream in its chain of forks. After a restore, positions beyond the
   /// restored tail have the ID of the restore instead, which is greater.

@@ -123,8 +123,9 @@ struct ReadTarget {
     return Problem(
       .beyondTail,
       "The cursor is at offset \(positions[slot]) of shard \(shards[slot].index), but the stream "
-        + "\(stream.name) was restored from a backup or snapshot that ends at \(restoredTails[slot]). The "
-        + "records in between were lost. Continue with the cursor in this response.",
+        + "\(stream.name) was restored from a backup or snapshot that ends at "
+        + "\(restoredTails[slot]). The records in between were lost. Continue with the cursor in "
+        + "this response.",
       facts: [
         ("shard", .number(shards[slot].index)), ("tail", .text(shards[slot].tail.description)),
         ("cursor", .text(resumed.encoded())),

@@ -38,7 +38,7 @@ package final class TableReader: RecordReader {
   private var sampleDeadline: Duration?
   /// Whether the first record had empty cells beyond the header's width.
   private var hasExtraCells: Bool?
-  /// Whether the sample has quotes only where Millrace's exports do, so that they tell `"5"` from `5` and `""` from null.
+  /// Whether the sample has quotes only where Millrace's exports do, so that they tell `"5"` from `5`.
   private var quotesMarkStrings = false
 
   /// - Parameter resumedTypes: The `initialTypes` of the interrupted run, which take precedence over the sample.
