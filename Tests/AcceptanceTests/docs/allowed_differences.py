@@ -16,4 +16,9 @@ class Difference(NamedTuple):
     """A quotation from the upgrade notes in the first section of CHANGELOG.md. Line breaks do not matter."""
 
 
-ALLOWED: list[Difference] = []
+ALLOWED: list[Difference] = [
+    Difference("README.md", '"retention":{"age":"7d"', '"retention":{"age":null',
+               "A new stream keeps its records until you give it a retention."),
+    Difference("docs/guides/views.md", '"after":"2h"}}, "time":"at",', '"after":"2h"}}, "time":"at", "lateness":"2s",',
+               "A new query that sets `time` must set `lateness`."),
+]

@@ -69,7 +69,9 @@ def test_later_uploads_are_exported_and_discarded(fresh, bucket, tmp_path):
         wait_until_cold(old, stream)
     lose(old, bucket)
     new = fresh(*flags(bucket), "--tier-take-over")
-    time = re.search(r"taken at (\S+Z)", tool("restore", tmp_path / "backup.tar", "--data", data(new)).stdout)[1]
+    restored = tool(
+        "restore", tmp_path / "backup.tar", "--data", data(new), "--tier-url", bucket.url, *bucket.access_flags)
+    time = re.search(r"taken at (\S+Z)", restored.stdout)[1]
     new.start()
     store = until(lambda: re.search(r"--snapshot (\w+)", str(problems(new))))[1]
     until(lambda: len(bucket.names("snapshots/")) - len(bucket.names(f"snapshots/{store}")) >= 12, interval=0.2)
