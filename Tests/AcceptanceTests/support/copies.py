@@ -81,11 +81,11 @@ def update(server, name, **settings):
     return conforming(response.json, "/v1/connectors/{connector}")
 
 
-def trim(server, stream):
-    """Removes all records of a stream."""
+def trim(server, stream, *, force=False):
+    """Removes all records of a stream. `force` includes those that a reader has not processed."""
     for shard in server.get(f"/v1/streams/{stream}/shards").json["items"]:
         path = f"/v1/streams/{stream}/shards/{shard['shard']}:trim"
-        response = server.request("POST", path, {"before": shard["tail"]})
+        response = server.request("POST", path + "?force=true" * force, {"before": shard["tail"]})
         assert response.status == 200, response
 
 

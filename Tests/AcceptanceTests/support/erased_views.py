@@ -135,10 +135,10 @@ class Shop:
             return collections.Counter(database.execute(f"SELECT * FROM {view}"))
 
     def check_reads(self) -> None:
-        """Reads without `fresh`, because an erasure must have taken effect when its request returns."""
+        """Reads with `fresh=false`, because an erasure must have taken effect when its request returns."""
         for name in ["users", *self.views]:
             check_records(self.server.read_all(name), self.erased, name)
-            response = self.server.get(f"/v1/views/{name}/rows?page_size=1000")
+            response = self.server.get(f"/v1/views/{name}/rows?page_size=1000&fresh=false")
             assert response.status == 200, (name, response)
             check_records(response.json["items"], self.erased, name)
 

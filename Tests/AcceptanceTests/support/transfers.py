@@ -41,7 +41,7 @@ def run_transfers(server, log, rng, crash):
         elif rng.random() < 0.3:
             assert rows(server, views[-1]) == {"[]": EXPECTED}
     log.commit(change("savings", {"id": "last"}))
-    until(lambda: server.get("/v1/views/savings/rows/last").status == 200)
+    until(lambda: server.get("/v1/views/savings/rows/last?fresh=false").status == 200)
     for table, cents in balances.items():
         assert [rows(server, table)[str(number)]["cents"] for number in (0, ACCOUNTS - 1)] == [cents[0], cents[-1]]
     wait_for(server, f"/v1/views/{views[0]}", lambda view: "replacement" not in view)
