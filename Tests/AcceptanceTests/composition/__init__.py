@@ -2,6 +2,7 @@
 
 `runner` builds a random `graph` of resources for two `tenants` on a `deployment`, and applies `events` while records
 flow. After each round, `checks` compares every output with the `model` and resolves the listed problems.
+A reader may miss only the records that the test has discarded with `force`.
 
 To add an event, write a function in `events`. To add a kind of resource, subclass `resource.Resource`, as `producers`,
 `queries`, `tables`, `declared_tables`, `consumers` and `destinations` do, and list the class in `graph`.
@@ -17,5 +18,5 @@ import pytest
 
 pytest.register_assert_rewrite(
     *(f"{__name__}.{module}"
-      for module in ("actions", "checks", "churn", "consumers", "declared_tables", "ledger", "model", "producers",
-                     "queries", "resource", "tables", "tenants")))
+      for module in ("actions", "checks", "churn", "client", "consumers", "declared_tables", "ledger", "model",
+                     "producers", "queries", "resource", "tables", "tenants")))

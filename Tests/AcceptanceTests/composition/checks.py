@@ -83,6 +83,9 @@ def perform_actions(graph, problems):
         graph.trace(f"  {action['name']}, for {describe(problem)}")
         resource.before_action(action["name"])
         for request in action["requests"]:
+            is_reset = request["path"] == f"{resource.path}:reset?force=true"
+            if is_reset and resource.needs_force_to_reset():
+                resource.tenant.client.expect_force_required("POST", f"{resource.path}:reset")
             resource.tenant.create(request["method"], request["path"], request.get("body"))
             # The action for a paused input resumes that view, and not the resource that is listed.
             for other in graph.resources:
@@ -110,6 +113,15 @@ def replace_closed_streams(graph):
     return bool(closed)
 
 
+def check_default_reads(graph):
+    """Release 0.4.0 returns the last stored rows by default."""
+    if graph.deployment.is_upgraded:
+        with graph.traffic_lock:
+            graph.tick()
+            for resource in graph.existing():
+                resource.check_default_read()
+
+
 def check_and_recover(graph):
     """Checks the rule while the faults last. Then ends them, and repairs the graph until no problem is left."""
     if graph.conditions:
@@ -127,5 +139,6 @@ def check_and_recover(graph):
             break
     else:
         raise AssertionError(f"Problems remain after {RECOVERY_STEPS_MAX} steps of recovery")
+    check_default_reads(graph)
     for tenant in graph.tenants:
         tenant.check_limits()

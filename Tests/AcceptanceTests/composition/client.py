@@ -47,6 +47,18 @@ class Client:
         assert responses[-1].status in expect, f"{method} {path} returned {responses[-1]}"
         return responses[-1]
 
+    def expect_force_required(self, method, path, body=None):
+        response = self.call(method, path, body, expect=(409,))
+        assert response.json["code"] == "force_required", f"{method} {path} returned {response}"
+
+    def call_or_force(self, method, path, body=None, expect=(200,)):
+        """Adds `force=true` if the server requires it. Returns the response, and whether the request was forced."""
+        response = self.call(method, path, body, (*expect, 409))
+        if response.status != 409:
+            return response, False
+        assert response.json["code"] == "force_required", f"{method} {path} returned {response}"
+        return self.call(method, f"{path}{'&' if '?' in path else '?'}force=true", body, expect), True
+
     def get(self, path):
         return self.call("GET", path).json
 

@@ -31,9 +31,15 @@ class Consumer(Resource):
         missing = self.reading.missing(self.delivered - self.rolled_back) - self.delivered
         if self.reading.log.is_deleted:
             return "reads a deleted stream"
+        assert not missing & (self.reading.log.trimmed - self.reading.log.discarded), "An unforced trim lost records"
         if missing and missing <= self.reading.log.trimmed:
             return None if self.reports_loss(missing) else f"does not report {len(missing)} trimmed records"
         return describe_missing(missing - self.reading.log.trimmed)
+
+    def check_processed(self, log, entries):
+        if log is self.reading.log:
+            undelivered = entries.intersection(self.reading.expected) - self.deliveries()
+            assert not undelivered, f"The server has trimmed records without `force` before {self} delivered them"
 
     def before_backup(self):
         self.backed_up = self.deliveries()

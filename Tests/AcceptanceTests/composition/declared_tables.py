@@ -17,7 +17,7 @@ class AnyTable(Resource):
 
     def sample(self):
         self.status, self.rows = self.tenant.client.get(f"{self.path}/table"), {}
-        path = first_page = f"/v1/views/{self.name}/rows?page_size=1000"
+        path = first_page = f"/v1/views/{self.name}/rows?page_size=1000&fresh=false"
         while True:
             page = self.tenant.client.call("GET", path, expect=(200, 503)).json
             if "items" not in page:
@@ -34,10 +34,10 @@ class AnyTable(Resource):
         if self.rows == self.verified or not keys:
             return None
         key, client = random.choice(keys), self.tenant.client
-        response = client.send("GET", f"/v1/views/{self.name}/rows/{key}")
+        response = client.send("GET", f"/v1/views/{self.name}/rows/{key}?fresh=false")
         if response.status not in (200, 404) or response.json.get("id") != self.rows.get(key):
             return f"returns {response} for the key {key}"
-        response = client.send("POST", "/v1/sql", {"sql": f'SELECT _key, id FROM "{self.name}"'})
+        response = client.send("POST", "/v1/sql?fresh=false", {"sql": f'SELECT _key, id FROM "{self.name}"'})
         if response.status != 200:
             return f"gets {response} for a statement"
         if difference := describe_difference(map(tuple, response.json["rows"]), self.rows.items()):
@@ -119,6 +119,13 @@ class ExpiringTable(AnyTable):
             key: (self.rows.get(key), self.acknowledged.get(key)) for key in keys
             if self.rows.get(key) != self.acknowledged.get(key) and (key, self.rows.get(key)) not in self.uncertain}
         return f"has wrong rows, as (found, sent): {wrong}" if wrong else self.compare_other_readers(keys)
+
+    def check_default_read(self):
+        """A lookup includes the last change, if that was acknowledged."""
+        key, id = self.sent[-1]
+        if self.acknowledged.get(key, -1) == id and not any(other == key for other, _ in self.uncertain):
+            response = self.tenant.client.call("GET", f"/v1/views/{self.name}/rows/{key}", expect=(200, 404))
+            assert response.json.get("id") == id, f"A lookup in {self} lacks an acknowledged write"
 
     def before_backup(self):
         self.backed_up = dict(self.acknowledged), len(self.sent)

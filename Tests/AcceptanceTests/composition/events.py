@@ -298,7 +298,7 @@ def drain_node(graph):
     graph.deployment.drain(node)
     graph.conditions[node.name] = lambda: graph.deployment.resume(node)
     for view in graph.existing(AnyView):
-        response = view.tenant.client.send("GET", f"{view.path}/rows")
+        response = view.tenant.client.send("GET", f"{view.path}/rows?fresh=false")
         assert response.status == 200, f"{view} is unreadable after the drain has finished: {response}"
 
 

@@ -121,8 +121,7 @@ class Ledger(Resource):
         erasure = admin.call("POST", f"{self.path}:erase", body).json
         self.erased_here = set(self.erased)
         self.check_history()
-        if erasure["erasure"].get("copies"):
-            admin.call("POST", f"{self.path}/erasures:dismiss")
+        assert not erasure["erasure"].get("copies"), "The cascade reaches every copy of the ledger"
         wait_until(
             lambda: admin.get(f"{self.path}/erasures/{erasure['erasure']['id']}"), "the erasure to finish",
             accept=lambda status: status["state"] == "done")

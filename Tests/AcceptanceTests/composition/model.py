@@ -26,6 +26,8 @@ class Log:
         self.keys: dict[Entry, str] = {}
         self.tails = collections.Counter()
         self.trimmed: set[Entry] = set()
+        self.discarded: set[Entry] = set()
+        """The trimmed records whose loss the test has accepted with `force`. A reader may miss only these."""
         self.is_table = False
         self.before_table: set[Entry] = set()
         """The records that had been trimmed when the stream became a table. All others count towards its rows."""
@@ -85,6 +87,15 @@ class Reading:
         return [
             entry for entry in self.log.values
             if entry not in self.excluded and (self.where is None or self.where.accepts(entry))]
+
+    @property
+    def is_shortened(self):
+        """Whether a new pass would lack records of this one."""
+        return self.log.is_deleted or bool(self.log.trimmed - self.excluded)
+
+    def skip(self, processed):
+        """Accepts the gap that a trim has left after the `processed` entries."""
+        self.excluded |= self.log.discarded - set(processed)
 
     def missing(self, output):
         """Returns the expected entries that `output` lacks, and fails if it has any others."""

@@ -33,9 +33,13 @@ class Sender(Resource):
         raise NotImplementedError
 
     def send(self, count, pad_bytes=0):
-        ids = list(itertools.islice(self.ids, count))
+        ids = itertools.islice(self.ids, count)
         values = [{"id": id, "writer": self.writer, "pad": "x" * pad_bytes} for id in ids]
-        response = self.last_response = self.request(values, random.choice(self.graph.deployment.ports))
+        self.deliver(values, random.choice(self.graph.deployment.ports))
+
+    def deliver(self, values, port):
+        ids = [value["id"] for value in values]
+        response = self.last_response = self.request(values, port)
         if response.status == 200:
             self.acknowledged.update(ids)
         if response.status in (0, 200) or response.json.get("applied") != "no":
@@ -107,13 +111,36 @@ class Appender(Sender):
 
 
 class Inbox(Sender):
+    """Its sender repeats each rejected event, because the node that rejected it lists a problem until then."""
+
     type, collection = "inbox", "inboxes"
 
     def settings(self):
+        self.rejected = []
+        """Pairs of an event and the port that has rejected it."""
         return {"stream": self.stream.name, "scheme": "github", "secret": INBOX_SECRET, "key_pointer": "/id"}
 
     def produce(self):
         self.send(1)
+
+    def deliver(self, values, port):
+        super().deliver(values, port)
+        if self.last_response.status not in (0, 200):
+            self.rejected.append((values, port))
+
+    def work(self):
+        ports = self.graph.deployment.ports
+        while self.rejected:
+            values, port = self.rejected[0]
+            super().deliver(values, port if port in ports else random.choice(ports))
+            if self.is_rejected:
+                return
+            del self.rejected[0]
+        super().work()
+
+    def after_restore(self):
+        super().after_restore()
+        self.rejected = []
 
     def request(self, values, port):
         body = json.dumps(values[0])

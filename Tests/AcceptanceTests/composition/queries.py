@@ -75,10 +75,13 @@ class Query(Continuous):
             return "uses a deleted stream"
         return describe_missing(missing)
 
+    def needs_force_to_reset(self):
+        return self.reading.is_shortened or self.output_log is self.output.log and self.output.has_had_records
+
     def before_action(self, name):
         self.output.read()
         if name == "skip":
-            self.reading.excluded |= self.reading.log.trimmed - set(self.processed())
+            self.reading.skip(self.processed())
         elif name == "reset":
             self.earlier_output = set(self.output_log.values) if not self.output_log.is_deleted else set()
 
@@ -94,7 +97,7 @@ class AnyView(Continuous):
 
     def sample(self):
         super().sample()
-        self.response = self.tenant.client.call("GET", f"{self.path}/rows?page_size=1000")
+        self.response = self.tenant.client.call("GET", f"{self.path}/rows?page_size=1000&fresh=false")
         self.values = [item["value"] for item in self.response.json["items"]]
         # On a full disk, the last step can be in the stream of changes without being in the state file.
         is_file_behind = "disk" in self.graph.conditions and self.status["state"] in STALE_STATES
@@ -147,7 +150,25 @@ class View(AnyView):
             return "reads a deleted stream"
         return describe_missing(self.reading.missing(processed))
 
+    def check_default_read(self):
+        """A read includes every record that is known to be stored, or is rejected because the view is paused."""
+        if self.reading.log is not self.stream.log:
+            return
+        self.stream.read()
+        stored, client = len(self.reading.expected), self.tenant.client
+        # A paused query upstream also stops the view.
+        may_be_stopped = self.is_paused or self.stream.depth > 0
+        response = client.call("GET", f"{self.path}/rows", expect=(200, 409) if may_be_stopped else (200,))
+        if response.status == 409:
+            assert response.json["code"] == "view_stopped" and "fresh=false" in response.json["detail"], response
+        else:
+            counted = sum(item["value"]["records"] for item in response.json["items"])
+            assert counted >= stored, f"A read of {self} lacks acknowledged records"
+
+    def needs_force_to_reset(self):
+        return self.reading.is_shortened
+
     def before_action(self, name):
         if name == "skip":
             self.sample()
-            self.reading.excluded |= self.reading.log.trimmed - set(self.processed())
+            self.reading.skip(self.processed())

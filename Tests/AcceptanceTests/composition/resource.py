@@ -1,7 +1,5 @@
 """The interface of a node in the graph, and streams."""
 
-import functools
-
 from support.tiered import COLD
 
 from .client import wait_until
@@ -81,6 +79,16 @@ class Resource:
         """Whether the status says that nothing is left to do, so that a missing record is lost and not late."""
         return False
 
+    def check_default_read(self):
+        """Reads rows without `fresh` and without polling, just after a tick. The graph has no faults or problems."""
+
+    def check_processed(self, log, entries):
+        """Called when the server has trimmed these entries without `force`, which it may do only if none is needed."""
+
+    def needs_force_to_reset(self):
+        """Whether the model knows that a reset would discard or duplicate something."""
+        return False
+
     def before_action(self, name):
         """Updates the model with the loss that a problem's action accepts."""
 
@@ -121,6 +129,10 @@ class Stream:
         return not self.log.is_deleted
 
     @property
+    def has_had_records(self):
+        return self.exists and bool(self.log.values)
+
+    @property
     def is_writable(self):
         return self.exists and not self.log.is_closed
 
@@ -129,7 +141,10 @@ class Stream:
         if self.may_be_table and self.graph.rng.random() < 0.5:
             self.graph.trace(f"  {self} is a table")
             settings["table"] = True
-        self.tenant.create("PUT", self.path, settings)
+        document = self.tenant.create("PUT", self.path, settings).json
+        if self.graph.deployment.is_upgraded:
+            defaults = ("7d", True) if "table" in settings else (None, None)
+            assert (document["retention"]["age"], document.get("default_retention")) == defaults, document
         self.discover()
 
     def discover(self):
@@ -169,11 +184,28 @@ class Stream:
     def trim(self):
         """Trims every record that the test has read."""
         self.read()
+        for shard, tail in self.log.tails.items():
+            entries = {entry for entry in self.log.values if entry.shard == shard} - self.log.trimmed
+            # Release 0.4.0 trims without asking.
+            if self._trim_shard(shard, tail) or not self.graph.deployment.is_upgraded:
+                self.log.discarded |= entries
+            else:
+                for resource in self.graph.existing():
+                    resource.check_processed(self.log, entries)
+        self.log.trimmed = set(self.log.values)
+
+    def _trim_shard(self, shard, before):
+        """Returns whether the server has required `force`."""
         # A table rejects the request if its worker does not store the rows in time.
         expect = (200, 503) if self.log.is_table else (200,)
-        for shard, tail in self.log.tails.items():
-            request = "POST", f"{self.path}/shards/{shard}:trim", {"before": str(tail)}, expect
-            wait_until(
-                functools.partial(self.tenant.client.call, *request), f"the trim of {self}",
-                accept=lambda response: response.status == 200)
-        self.log.trimmed = set(self.log.values)
+        was_forced = False
+
+        def is_trimmed():
+            nonlocal was_forced
+            response, is_forced = self.tenant.client.call_or_force(
+                "POST", f"{self.path}/shards/{shard}:trim", {"before": str(before)}, expect)
+            was_forced |= is_forced
+            return response.status == 200
+
+        wait_until(is_trimmed, f"the trim of {self}")
+        return was_forced

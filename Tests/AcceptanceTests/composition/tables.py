@@ -33,7 +33,15 @@ class TableView(AnyView):
     def rebuild(self):
         # The model could not tell which records a replacement misses if a later round trimmed them during a pause.
         self.set_paused(False)
-        self.tenant.client.call("PATCH", f"{self.path}?rebuild=true", {**self.statement(), "start": "earliest"})
+        # Only release 0.4.0 takes `start` as the acceptance of a loss.
+        body = {**self.statement(), "start": "earliest"}
+        _, was_forced = self.tenant.client.call_or_force("PATCH", f"{self.path}?rebuild=true", body)
+        readings = [reading for _, reading in self.versions]
+        if was_forced:
+            assert any(reading.log.is_deleted or reading.log.trimmed for reading in readings), "Nothing would be lost"
+        elif self.graph.deployment.is_upgraded:
+            is_lossy = all(reading.is_shortened and not reading.log.is_table for reading in readings)
+            assert not is_lossy, f"The rebuild of {self} has discarded records without `force`"
         self.versions.append((self.modulus, Reading.of_rows(self.stream.log)))
 
     def sample(self):
@@ -70,7 +78,7 @@ class TableView(AnyView):
         if name == "skip":
             self.sample()
             [(modulus, reading)] = self.versions
-            reading.excluded |= reading.log.trimmed - set(self.processed(modulus, reading))
+            reading.skip(self.processed(modulus, reading))
 
 
 def rows_of_prefixes(log, entries, modulus):
@@ -196,7 +204,9 @@ class LayeredView(Layer, AnyView):
         return self.statement()
 
     def rebuild(self):
-        self.tenant.client.call("PATCH", f"{self.path}?rebuild=true", self.statement())
+        # An input of a paused view can have been replaced, whereas a running view can get all rows again.
+        send = self.tenant.client.call_or_force if self.is_paused else self.tenant.client.call
+        send("PATCH", f"{self.path}?rebuild=true", self.statement())
 
 
 class TableQuery(Layer):
