@@ -4,10 +4,14 @@
 between steps. Every step compares the results with a model. At the end of the second and the last month, `measures`
 records what the server holds and does, and the test fails if a measure has grown.
 
+A second run has only the workloads of `absences`, whose `readers` stay away for weeks while the server restarts. They
+use no optional settings, and their model allows no loss.
+
 To add a workload, subclass `workload.Workload` and list it in `runner`. To add a measure, record it in `measures`.
 """
 
 import pytest
 
 pytest.register_assert_rewrite(
-    *(f"{__name__}.{module}" for module in ("deployment", "runner", "shop", "webhooks", "workloads")))
+    *(f"{__name__}.{module}"
+      for module in ("absences", "deployment", "readers", "runner", "shop", "webhooks", "workload", "workloads")))

@@ -14,6 +14,7 @@ from cluster import Cluster, Daemon, Node, Place, scratch
 from composition.client import CONNECTION_ERRORS, WAIT_SECONDS, Client
 from support import certificates, scripted_source
 from support.buckets import Bucket
+from support.connectors import program
 from support.polling import until
 from support.server import BINARY, Answer
 
@@ -73,6 +74,7 @@ class Deployment:
             "--tls-key", str(directory / "server.key"), "--tls-cert", str(directory / "server.pem")]
         command = [sys.executable, "-S", str(pathlib.Path(__file__).with_name("daily_source.py"))]
         (directory / "types/source-daily.json").write_text(json.dumps({"command": command}))
+        (directory / "types/destination-odd.json").write_text(json.dumps({"command": program("destination-odd")}))
 
     def start(self) -> None:
         self.connections = {node.port: self.connection(port=node.port) for node in self.nodes}

@@ -1,18 +1,22 @@
-"""Runs the application through the months of a plan, and prints the comparison of the second and the last month."""
+"""Runs workloads through the months of a plan, and prints the comparison of the second and the last month."""
 
 import contextlib
 import random
 import time
+from collections.abc import Iterator
 from typing import NamedTuple
 
+from support.polling import until
 from support.server import drawn_seed
 
 from . import measures
+from .absences import AbsentReaders, LatePayments
 from .clock import DAY, HOUR, MINUTE
 from .deployment import Deployment
 from .measures import Measure
 from .shop import Shop
 from .webhooks import AbandonedWebhooks
+from .workload import Workload
 from .workloads import DailyImport, PriceTable, RecentVisits, ShortStreams, TieredStreams
 
 MONTH_DAYS = 30
@@ -36,12 +40,9 @@ def year(step_hours: int) -> Plan:
 
 
 class Run:
-    def __init__(self, deployment: Deployment, plan: Plan, rng: random.Random) -> None:
-        self.deployment, self.plan, self.rng = deployment, plan, rng
-        self.shop, self.tiered = Shop(deployment, rng), TieredStreams(deployment, rng)
-        others = [
-            kind(deployment, rng) for kind in (AbandonedWebhooks, ShortStreams, DailyImport, PriceTable, RecentVisits)]
-        self.workloads = [self.shop, self.tiered, *others]
+    def __init__(self, deployment: Deployment, plan: Plan, rng: random.Random, workloads: list[Workload]) -> None:
+        self.deployment, self.plan, self.rng, self.workloads = deployment, plan, rng, workloads
+        self.started = time.monotonic()
 
     def run_month(self, month: int) -> None:
         deployment, is_quiet = self.deployment, month in self.plan.quiet_months
@@ -63,6 +64,7 @@ class Run:
         self.settle()
         for workload in self.workloads:
             workload.end_month()
+        print(f"Month {month} has ended after {time.monotonic() - self.started:.0f} s.", flush=True)
 
     def check(self) -> None:
         for workload in self.workloads:
@@ -73,6 +75,14 @@ class Run:
         for _ in range(6):
             self.check()
             self.deployment.pass_time(2 * MINUTE)
+
+
+class Application(Run):
+    def __init__(self, deployment: Deployment, plan: Plan, rng: random.Random) -> None:
+        self.shop, self.tiered = Shop(deployment, rng), TieredStreams(deployment, rng)
+        others = [
+            kind(deployment, rng) for kind in (AbandonedWebhooks, ShortStreams, DailyImport, PriceTable, RecentVisits)]
+        super().__init__(deployment, plan, rng, [self.shop, self.tiered, *others])
 
     def measure(self) -> list[Measure]:
         """Restarts the deployment, after it has measured the processes."""
@@ -94,20 +104,40 @@ class Run:
         return results
 
 
-def run(deployment: Deployment, plan: Plan) -> None:
-    rng, started, measured = random.Random(drawn_seed()), time.monotonic(), []
+@contextlib.contextmanager
+def running(deployment: Deployment) -> Iterator[None]:
     with contextlib.closing(deployment):
         try:
             deployment.start()
-            application = Run(deployment, plan, rng)
-            for month in range(1, plan.months + 1):
-                application.run_month(month)
-                if month in (2, plan.months):
-                    measured.append(application.measure())
-                print(f"Month {month} has ended after {time.monotonic() - started:.0f} s.", flush=True)
+            yield
         except BaseException:
             print(f"The end of the log, on day {deployment.clock.offset_seconds / DAY:.1f}:\n{deployment.logs()}")
             raise
+
+
+def run(deployment: Deployment, plan: Plan) -> None:
+    measured = []
+    with running(deployment):
+        application = Application(deployment, plan, random.Random(drawn_seed()))
+        for month in range(1, plan.months + 1):
+            application.run_month(month)
+            if month in (2, plan.months):
+                measured.append(application.measure())
     table, grown = measures.compare(*measured, plan.months)
     print(table)
     assert not grown, "These measures depend on the age"
+
+
+def run_absences(deployment: Deployment, step_hours: int) -> None:
+    """Measures nothing, because a stream without a retention grows, and frequent restarts would hide a leak."""
+    rng, plan = random.Random(drawn_seed()), Plan(3, (2,), step_hours, crash_months=(1, 3), downtime_months=(2,))
+    with running(deployment):
+        readers = AbsentReaders(deployment, rng)
+        months = Run(deployment, plan, rng, [readers, LatePayments(deployment, rng)])
+        for month in range(1, plan.months + 1):
+            months.run_month(month)
+            deployment.restart()
+        readers.finish()
+        # The forecast depends on what other tests write to the same disk.
+        until(lambda: [one for one in deployment.admin.get("/v1/problems")["items"] if one["kind"] != "disk_filling"],
+              "all problems to end", accept=lambda problems: not problems)

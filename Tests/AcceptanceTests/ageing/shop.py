@@ -28,7 +28,7 @@ class Token(TLSClient):
 class Shop(Workload):
     def __init__(self, deployment: Deployment, rng: random.Random) -> None:
         super().__init__(deployment, rng)
-        self.orders = RetainedStream(deployment, "orders", 90, shards=4)
+        self.orders = RetainedStream.create(deployment, "orders", 90, shards=4)
         inbox = {"stream": "orders", "scheme": "standard_webhooks", "key_pointer": "/customer"}
         self.inbox_secret = self.admin.call("PUT", "/v1/inboxes/checkout", inbox).json["secret"]
         self.admin.call("PUT", "/v1/views/revenue", {"sql": TOTALS})
@@ -121,7 +121,7 @@ class Shop(Workload):
 
     def _rows_of_page(self) -> dict[str, Any]:
         """Opens the live page as a browser does, and returns its snapshot."""
-        self.dashboard.get("/v1/views/revenue/rows?fresh=true")
+        self.dashboard.get("/v1/views/revenue/rows")
         url = self.dashboard.call("POST", "/v1/tickets", {"path": "/v1/views/revenue/rows"}).json["url"]
         rows = {}
         with contextlib.closing(EventReader(self.deployment, f"{url}&live=sse")) as page:

@@ -33,4 +33,5 @@ def test_an_idle_server_sends_at_most_1000_requests_a_day(fresh, bucket, tmp_pat
     assert requests.total() <= 1000
     # The claim protects against clones, and is renewed every four minutes. This also shows that the timers have fired.
     assert requests["PUT", "claim"] >= DAY // (5 * MINUTE)
-    assert send("GET", "/v1/problems")["items"] == []
+    # On the fast clock, what other tests write to the same disk looks like the growth of a day.
+    assert [problem for problem in send("GET", "/v1/problems")["items"] if problem["kind"] != "disk_filling"] == []

@@ -1,13 +1,16 @@
-"""The base class of the parts of the application, and the model of a stream that has an age limit."""
+"""The base class of the parts of the application, and the model of a stream and its age limit."""
 
 import random
-from typing import Any
+from typing import Any, Self
 
 from composition.client import WAIT_SECONDS
 from support.polling import until
 
 from .clock import DAY, HOUR
 from .deployment import Deployment
+
+DEFAULT_HISTORY_DAYS = 7
+"""The default age of a table's history and of a view's changes."""
 
 
 class Workload:
@@ -33,12 +36,21 @@ class Workload:
 class RetainedStream:
     """Each value has a unique `id`. A value must be readable until it expires, and must be deleted soon afterwards."""
 
-    def __init__(self, deployment: Deployment, name: str, days: int | None, **settings: Any) -> None:
+    def __init__(self, deployment: Deployment, name: str, days: int | None) -> None:
         self.admin, self.clock = deployment.admin, deployment.clock
         self.name, self.path, self.days = name, f"/v1/streams/{name}", days
-        self.admin.call("PUT", self.path, {"retention": {"age": days and f"{days}d"}, **settings})
         self.values: dict[int, dict[str, Any]] = {}
         self._times: dict[int, float] = {}
+        self.needed: set[int] = set()
+        """The IDs that a reader has not processed, which a default age must keep."""
+        self.unneeded_since = 0.0
+
+    @classmethod
+    def create(cls, deployment: Deployment, name: str, days: int | None = None, **settings: Any) -> Self:
+        """Without `days`, the stream has the default retention."""
+        retention = {"retention": {"age": f"{days}d"}} if days else {}
+        deployment.admin.call("PUT", f"/v1/streams/{name}", {**retention, **settings})
+        return cls(deployment, name, days or (DEFAULT_HISTORY_DAYS if settings.get("table") else None))
 
     def add(self, value: dict[str, Any]) -> None:
         self.values[value["id"]], self._times[value["id"]] = value, self.clock.now
@@ -56,7 +68,8 @@ class RetainedStream:
         for shard in {record["shard"] for record in records}:
             ids = [record["value"]["id"] for record in records if record["shard"] == shard]
             assert ids == sorted(set(ids)), f"{self.name} repeats or reorders records"
-        assert not self.younger_than(-HOUR) - {value["id"] for value in values}, f"{self.name} has lost records"
+        lost = (self.younger_than(-HOUR) | self.needed) - {value["id"] for value in values}
+        assert not lost, f"{self.name} has lost records"
         return values
 
     def check(self) -> None:

@@ -18,7 +18,7 @@ class TieredStreams(Workload):
     def __init__(self, deployment: Deployment, rng: random.Random) -> None:
         super().__init__(deployment, rng)
         self.streams = [
-            RetainedStream(deployment, name, days, tier={"local": "1d"})
+            RetainedStream.create(deployment, name, days, tier={"local": "1d"})
             for name, days in (("history", 30), ("archive", None))]
 
     def work(self, day: float) -> None:
@@ -63,7 +63,7 @@ class ShortStreams(Workload):
 
 
 class DailyImport(Workload):
-    """A source connector runs every day, even in quiet months, and its stream has the default retention."""
+    """A source connector runs every day, even in quiet months, and its stream keeps the records until a trim."""
 
     PATH = "/v1/connectors/import"
 
@@ -71,7 +71,7 @@ class DailyImport(Workload):
         super().__init__(deployment, rng)
         self.gate = deployment.directory / "gate"
         self.gate.write_text("0")
-        self.released = self.imported = 0
+        self.released = self.imported = self.trimmed = 0
         self.cursor: str | None = None
         self.admin.call("PUT", "/v1/streams/imports", {})
         self.admin.call("PUT", self.PATH, {
@@ -94,31 +94,37 @@ class DailyImport(Workload):
     def end_month(self) -> None:
         self.check()
         assert self.imported == self.released
+        records, _ = self.admin.read("/v1/streams/imports")
+        assert [record["value"]["id"] for record in records] == list(range(self.trimmed, self.imported))
+        self.admin.call("POST", "/v1/streams/imports/shards/0:trim", {"before": str(self.imported)})
+        self.trimmed = self.imported
 
 
 class PriceTable(Workload):
     """A table with the default retention. Its first row never changes, and each month checks it with a new view."""
 
-    PATH = "/v1/streams/prices"
-
     def __init__(self, deployment: Deployment, rng: random.Random) -> None:
         super().__init__(deployment, rng)
         self.cents: dict[int, int] = {}
-        self.admin.call("PUT", self.PATH, {"table": True})
+        self.history = RetainedStream.create(deployment, "prices", table=True)
         for item in range(10):
             self.set_price(item)
 
     def set_price(self, item: int) -> None:
         self.cents[item] = self.rng.randrange(1000)
-        self.admin.call("POST", f"{self.PATH}/records?key_pointer=/item", {"item": item, "cents": self.cents[item]})
+        price = {"id": len(self.history.values), "item": item, "cents": self.cents[item]}
+        self.history.add(price)
+        path = f"{self.history.path}/records?key_pointer=/item"
+        self.admin.call("POST", path, price, headers={"Idempotency-Key": str(price["id"])})
 
     def work(self, day: float) -> None:
         self.set_price(self.rng.randrange(1, 10))
 
     def end_month(self) -> None:
+        self.history.check()
         self.admin.call("PUT", "/v1/views/price-list", {"sql": "SELECT item, cents FROM prices"})
         for name in "prices", "price-list":
-            rows = [row["value"] for row in self.admin.get(f"/v1/views/{name}/rows?fresh=true")["items"]]
+            rows = [row["value"] for row in self.admin.get(f"/v1/views/{name}/rows")["items"]]
             assert {row["item"]: row["cents"] for row in rows} == self.cents
         self.admin.call("DELETE", "/v1/views/price-list")
 
@@ -134,7 +140,7 @@ class RecentVisits(Workload):
 
     def __init__(self, deployment: Deployment, rng: random.Random) -> None:
         super().__init__(deployment, rng)
-        self.visits = RetainedStream(deployment, "visits", self.DAYS)
+        self.visits = RetainedStream.create(deployment, "visits", self.DAYS)
         self.admin.call("PUT", "/v1/views/visitors", {"sql": self.VISITORS})
         self.admin.call(
             "PUT", "/v1/views/load-times", {"sql": self.LOAD_TIMES, "refresh": "1h", "keep": f"{self.DAYS}d"})
@@ -150,8 +156,8 @@ class RecentVisits(Workload):
         newest = self.visits.younger_than(HOUR - self.DAYS * DAY)
         for view, aggregate, late in ("visitors", len, set()), ("load-times", statistics.median, newest):
             accepted = [self._rows(aggregate, ids - omitted) for ids in periods for omitted in (set(), late)]
-            until(lambda view=view: {row["key"]: row["value"]["value"] for row in self._get(view, "/rows")["items"]},
-                  f"{view} to have the rows {accepted}", accept=accepted.__contains__)
+            until(lambda view=view: self._stored_rows(view), f"{view} to have the rows {accepted}",
+                  accept=accepted.__contains__)
 
     def end_month(self) -> None:
         """The last days of a month have no visits."""
@@ -160,6 +166,9 @@ class RecentVisits(Workload):
 
     def _get(self, view: str, suffix: str = "") -> Any:
         return self.admin.get(f"/v1/views/{view}{suffix}")
+
+    def _stored_rows(self, view: str) -> dict[str, float]:
+        return {row["key"]: row["value"]["value"] for row in self._get(view, "/rows?fresh=false")["items"]}
 
     def _rows(self, aggregate: Callable[[list[int]], float], ids: set[int]) -> dict[str, float]:
         pages: dict[str, list[int]] = {}
