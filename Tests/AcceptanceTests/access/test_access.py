@@ -211,7 +211,7 @@ def test_an_open_stream_ends_with_its_token(tokens, how):
 
 def test_whoever_waits_is_sent_away_too(tokens):
     secret = tokens.make("waiting", ["streams:read:orders", "subscriptions:consume:billing"])
-    tokens.ask("POST", "/v1/streams/orders:trim", {"before": "tail"})
+    tokens.ask("POST", "/v1/streams/orders:trim?force=true", {"before": "tail"})
     asked = [("GET", "/v1/streams/orders/records?from=tail&wait=60s", None),
              ("POST", "/v1/subscriptions/billing:pull", {"wait": "60s"})]
     with concurrent.futures.ThreadPoolExecutor(2) as pool:

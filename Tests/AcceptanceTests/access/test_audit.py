@@ -282,7 +282,7 @@ def test_it_is_kept_until_told_otherwise(tokens, guarded, trail):
 
     assert ask("GET", TRAIL)[2]["retention"] == {"age": None, "bytes": None}
     assert ask("PATCH", TRAIL, {"retention": {"age": "365d"}})[2]["retention"]["age"] == "365d"
-    assert ask("POST", f"{TRAIL}:trim", {"before": "tail"})[0] == 200
+    assert ask("POST", f"{TRAIL}:trim?force=true", {"before": "tail"})[0] == 200
     assert [entry["operation"] for entry in trail.all()] == ["trimStream"]
     assert ask("DELETE", f"{TRAIL}?force=true")[0] == 204
     assert [(entry["operation"], entry["token"]) for entry in trail.all()] == [("deleteStream", "auditor")]

@@ -73,9 +73,10 @@ def test_controlling_a_connector_requires_access_to_its_streams(tokens, kind, fi
     assert status == 201, created
     for method, path in sorted(CONNECTOR_CHANGES, key=lambda route: route[0] == "DELETE"):
         body = {} if method == "PATCH" else None
-        status, _, problem = tokens.ask(method, path.format(connector=kind), body, other)
+        target = path.format(connector=kind).replace(":reset", ":reset?force=true")
+        status, _, problem = tokens.ask(method, target, body, other)
         assert (status, problem.get("scopes")) == (403, [f"{needed}:orders"]), path
-        assert tokens.ask(method, path.format(connector=kind), body, owner)[0] in (200, 204), path
+        assert tokens.ask(method, target, body, owner)[0] in (200, 204), path
 
 
 def test_lists_contain_exactly_the_visible_resources_in_order(tokens):

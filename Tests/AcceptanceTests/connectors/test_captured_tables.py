@@ -150,7 +150,8 @@ class Capture:
     def trim(self):
         self.has_trimmed = True
         for table in TABLES:
-            self.wait(lambda name=table: self.server.request("POST", f"/v1/streams/{name}:trim", {"before": "tail"}),
+            path = f"/v1/streams/{table}:trim?force=true"
+            self.wait(lambda path=path: self.server.request("POST", path, {"before": "tail"}),
                       f"a trim of {table}, which is rejected during a snapshot", lambda answer: answer.status == 200)
 
     def kill_source(self):
@@ -196,7 +197,7 @@ class Capture:
     def expect_views(self):
         def read(view):
             self.reset_if_overtaken(view)
-            items = self.server.get(f"/v1/views/{view}/rows").json.get("items")
+            items = self.server.get(f"/v1/views/{view}/rows?fresh=false").json.get("items")
             return items and [item["value"].values() for item in items]
 
         for name, sql in self.views.items():
@@ -258,7 +259,7 @@ def test_a_view_publishes_while_cascades_continue(millrace, databases):
 
     def newest_owner():
         bank.cascade_delete()
-        items = millrace.get("/v1/views/view1/rows").json.get("items")
+        items = millrace.get("/v1/views/view1/rows?fresh=false").json.get("items")
         return items[0]["value"]["newest"] if items else 0
 
     for _ in range(2):

@@ -149,10 +149,12 @@ def test_only_a_replacing_reset_removes_rows_that_the_input_lacks(server, export
     copy = export(**settings)
     copy.expect((1, 1))
     trim(server, "items")
-    server.act("copied", "reset")
+    server.act("copied", "reset?force=true" if settings else "reset")
     put(server, (2, 2))
     copy.expect((1, 1), (2, 2))
-    Cli(tmp_path, server).run("connectors", "reset", "copied", "--replace")
+    cli = Cli(tmp_path, server)
+    assert "would lose their rows" in cli.run("connectors", "reset", "copied", "--replace", code=1).error
+    cli.run("connectors", "reset", "copied", "--replace", "--force")
     crash(server)
     copy.expect((2, 2))
     # Later runs must not replace the table again.
@@ -213,7 +215,7 @@ def test_missed_records_stay_listed_until_they_are_dismissed(server, export, tmp
     def miss(key):
         with copy.paused():
             put(server, (key, 0))
-            trim(server, "items")
+            trim(server, "items", force=True)
             put(server, (1, key))
         copy.expect((1, key))
 
@@ -292,6 +294,20 @@ def test_a_mirror_whose_previous_refresh_was_trimmed_is_listed(server):
     update(server, "file", config=refresh_of(1))
     perform_action(server, wait_for_problem(server, "file", "copy_differs"))
     wait_for_no_problems(server, "file")
+
+
+def test_a_reset_that_would_duplicate_records_needs_force(server, export):
+    server.connect("file", "source-scripted", refresh_of(1), schedule="once", streams=[{**MIRRORED, "mirror": False}])
+    server.wait_for("file", "completed")
+    copy = export(mode="append")
+    copy.expect((1, 1))
+    for name in ("file", "copied"):
+        refusal = server.request("POST", f"/v1/connectors/{name}:reset")
+        assert refusal.json["code"] == "force_required" and "a second time" in refusal.json["detail"], refusal
+    assert server.ids("items") == [1]
+    server.act("copied", "reset?replace=true")
+    server.act("file", "reset?force=true")
+    copy.expect((1, 1), (1, 1))
 
 
 def test_a_mirror_requires_a_key_and_a_stream_of_its_own(server):

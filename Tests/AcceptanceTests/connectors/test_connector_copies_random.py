@@ -107,7 +107,7 @@ class Pipeline:
         with self.pick_copy("buckets").paused():
             self.change_rows()
             rows(self.server, "buckets")
-            trim(self.server, "buckets")
+            trim(self.server, "buckets", force=True)
 
     def kill_programs(self, word):
         for pid in self.server.programs(word):

@@ -184,7 +184,7 @@ def test_a_reset_does_not_hide_the_trimmed_deletes_of_a_view(server, export):
     with copy.paused():
         delete(server, 1)
         rows(server, "current")
-        trim(server, "current")
+        trim(server, "current", force=True)
         server.act("copied", "reset")
     copy.repair("records_missed")
     copy.expect((2, 2))
@@ -197,7 +197,7 @@ def test_an_update_by_another_client_is_listed_and_repaired(server, export, sett
     copy.expect((1, 1), (2, 2))
     copy.database.execute("UPDATE copied SET id = 9, _airbyte_raw_id = 'other' WHERE id = 1")
     assert "updated" in difference(server)["message"]
-    server.act("copied", "reset")
+    server.act("copied", "reset?force=true" if settings else "reset")
     copy.expect((1, 1), (2, 2), (9, 1))
     repair(copy, (1, 1), (2, 2))
 
@@ -268,7 +268,8 @@ def test_a_renamed_database_source_offers_a_refresh_and_dates_each_kind_of_gap(s
     copy.expect((1, 1))
     trim(server, "items")
     copy.database.execute("UPDATE copied SET n = 2")
-    assert {"method": "POST", "path": "/v1/connectors/shop:reset"} in difference(server)["action"]["requests"]
+    reset = {"method": "POST", "path": "/v1/connectors/shop:reset?force=true"}
+    assert reset in difference(server)["action"]["requests"]
     source.execute("TRUNCATE items")
     truncated = difference(server, "shop")["message"].removeprefix("The copy differs from its input. ")
     server.act("shop", "dismiss")

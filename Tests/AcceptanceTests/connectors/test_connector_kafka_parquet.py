@@ -212,7 +212,7 @@ def test_a_bucket_has_each_record_once_after_a_reset_and_a_replacement(millrace,
     schema = {"type": "object", "properties": {"price": {"type": "number", "millrace": {"scale": 2}}}}
     millrace.connect("out", "destination-parquet", config, stream="sales", schema=schema)
     until(lambda: len(rows()) >= 10)
-    millrace.act("out", "reset")
+    millrace.act("out", "reset?force=true")
     append(range(10, 20))
     until(lambda: len(rows()) >= 20)
     assert rows() == [(number, "1.50") for number in range(20)]

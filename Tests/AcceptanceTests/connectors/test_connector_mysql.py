@@ -132,6 +132,7 @@ def test_an_oversized_row_and_a_truncation_are_listed_as_problems(mysql, databas
     mysql.execute(database, "TRUNCATE keyed", "INSERT INTO keyed VALUES (3, 3, '')")
     wait_for_problem("truncated")
     millrace.wait_for("in", "failed")
-    millrace.act("in", "reset")
+    assert "keyed a second time" in millrace.request("POST", "/v1/connectors/in:reset").json["detail"]
+    millrace.act("in", "reset?force=true")
     until(lambda: {one["key"]: bool(one["value"]) for one in millrace.read_all("keyed")} == {"2": False, "3": True},
           lambda: millrace.connector("in"))

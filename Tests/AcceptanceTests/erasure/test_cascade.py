@@ -281,7 +281,7 @@ def test_a_destination_that_rejects_a_trimmed_record_after_the_cascade_does_not_
     try:
         append(server, "s", [{"id": "ada", "note": "note-of-ada"}], key="id")
         until(lambda: server.connector("copy"), accept=lambda status: int(status["records"]) == 2)
-        assert server.request("POST", "/v1/streams/s:trim", {"before": "tail"}).status == 200
+        assert server.request("POST", "/v1/streams/s:trim?force=true", {"before": "tail"}).status == 200
         result = cascade(server, "s")
     finally:
         os.kill(destination, signal.SIGCONT)

@@ -57,7 +57,7 @@ def test_a_cascade_passes_a_query_that_lost_its_state_in_a_restore(fresh: Fresh,
     response = server.start().request("POST", "/v1/streams/s:erase", {"key": "forgotten", "cascade": True})
     assert response.status == 200, response
     wait_done(server, f"/v1/streams/s/erasures/{response.json['erasure']['id']}")
-    assert server.request("POST", "/v1/queries/copy:reset").status == 200
+    assert server.request("POST", "/v1/queries/copy:reset?force=true").status == 200
     assert until(lambda: values(server, "out")) == [{"k": "kept"}]
 
 
@@ -110,5 +110,7 @@ def test_an_erasure_outlives_its_stream_and_a_crash(fresh: Fresh, bucket: Bucket
     assert b"forgotten" not in stored(bucket) and values(server, "s") == [{"k": "new"}]
     server.kill()
     restored = fresh(*flags(bucket))
-    assert tool("restore", tmp_path / "backup.tar", "--data", data(restored)).returncode == 0
+    done = tool(
+        "restore", tmp_path / "backup.tar", "--data", data(restored), "--tier-url", bucket.url, *bucket.access_flags)
+    assert done.returncode == 0, done
     assert values(restored.start(), "s") == [{"k": "kept"}]

@@ -109,7 +109,7 @@ def test_erasing_the_row_that_failed_a_view_repairs_it(fresh):
     for key in ("ann", "bob"):
         assert server.request("POST", "/v1/streams/users:erase", {"key": key}).status in (200, 503)
     assert server.request("POST", "/v1/views/report:resume").status == 200
-    until(lambda: server.get("/v1/views/report/rows").status == 200)
+    until(lambda: server.get("/v1/views/report/rows?fresh=false").status == 200)
     until(lambda: list(rows(server, "report").values()) == [{"users": 1, "n": 1}])
 
 
@@ -147,7 +147,7 @@ def test_a_paused_view_applies_an_erasure_or_withholds_its_rows_until_it_is_resu
 
     assert server.request("POST", "/v1/streams/users:erase", {"key": "ann"}).status in (200, 503)
     for view in views:
-        response = server.get(f"/v1/views/{view}/rows")
+        response = server.get(f"/v1/views/{view}/rows?fresh=false")
         if response.status == 200:
             assert [item["value"]["id"] for item in response.json["items"]] == ["bob"], view
         for read in (response, server.read(view)):
@@ -160,9 +160,9 @@ def test_a_paused_view_applies_an_erasure_or_withholds_its_rows_until_it_is_resu
 def check_withheld(server, views, addresses):
     for view in views:
         for path in (f"/v1/views/{view}/rows", f"/v1/views/{view}/rows/ann"):
-            response = server.get(path)
+            response = server.get(f"{path}?fresh=false")
             assert response.status == 409, (path, response)
-        statement = server.request("POST", "/v1/sql", {"sql": f"SELECT * FROM {view}"})
+        statement = server.request("POST", "/v1/sql?fresh=false", {"sql": f"SELECT * FROM {view}"})
         for response in (server.read(view), statement):
             assert not addresses & set(MAIL.findall(response.body.decode())), (view, response)
 

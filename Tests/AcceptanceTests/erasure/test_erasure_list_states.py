@@ -29,7 +29,7 @@ def restored(fresh, server, directory, is_at_once, *, before_apply=lambda server
 
 def stored_rows(server, view):
     """Does not wait for the view to catch up."""
-    return {item["key"]: item["value"] for item in server.get(f"/v1/views/{view}/rows").json["items"]}
+    return {item["key"]: item["value"] for item in server.get(f"/v1/views/{view}/rows?fresh=false").json["items"]}
 
 
 def wait_until_gone(server, text):
@@ -58,7 +58,7 @@ def test_erased_rows_of_a_table_and_a_view_do_not_come_back(fresh, tmp_path, is_
 
     server, output = restored(fresh, server, tmp_path, is_at_once, before_apply=erase_another_row)
     assert "arning: Erased keys" not in output and stored_rows(server, "counts") == expected
-    assert [item["key"] for item in server.get("/v1/views/users/rows").json["items"]] == ["bob"]
+    assert list(stored_rows(server, "users")) == ["bob"]
     server.kill()
     assert rows(server.start(), "counts") == expected
     wait_until_gone(server, b"secret-city")

@@ -20,7 +20,7 @@ from support.tokens import Tokens, bearer
 
 CITIES = ["Oslo", "Rome", "Lima"]
 MARKERS = [re.compile(rb"tag-\d+\."), re.compile(rb"once-\d+\.")]
-DAY = {"time": "at", "idle": None}
+DAY = {"time": "at", "lateness": "2s", "idle": None}
 
 
 def grouped(records, key):
@@ -280,7 +280,7 @@ def test_a_failed_view_erases_a_row_and_a_later_record_starts_it_again(fresh):
     status = conforming(server.get(f"/v1/views/v/erasures/{erasure['id']}").json, "/v1/views/{view}/erasures/{erasure}")
     assert status["state"] == "removing" and "--erase-interval" in status["waiting_for"][0]
     assert server.get("/v1/views/v/erasures/1").json["code"] == "erasure_not_found"
-    assert [item["key"] for item in server.get("/v1/views/v/rows").json["items"]] == ["bob"]
+    assert [item["key"] for item in server.get("/v1/views/v/rows?fresh=false").json["items"]] == ["bob"]
     server.create("dead")
     append(server, "events", [{"mail": "7"}])
     assert server.request("POST", "/v1/views/v:resume").status == 200
@@ -332,7 +332,7 @@ def test_a_view_whose_owner_is_at_its_quota_finishes_erasures(fresh, tmp_path):
         assert response.status == 200, response
         wait_done(server, "/v1/streams/events", response.json)
     assert traces(server, {f"{word}-{n}." for word in ("once", "tag") for n in range(8)}) == {}
-    assert [item["key"] for item in server.get("/v1/views/v/rows").json["items"]] == ["once-8."]
+    assert [item["key"] for item in server.get("/v1/views/v/rows?fresh=false").json["items"]] == ["once-8."]
 
 
 def test_a_quota_does_not_stop_a_partly_written_window_that_an_erasure_waits_for(fresh):
@@ -435,7 +435,7 @@ def test_the_step_for_untraced_results_keeps_those_of_other_keys(fresh):
         assert list(rows(server, view).values()) == [{"n": 2}]
     wait_done(server, "/v1/streams/events", erase(server, "/v1/streams/events", body))
     assert traces(server, {"tag-1."}) == {}
-    assert server.request("POST", "/v1/streams/events:trim", {"before": "tail"}).status == 200
+    assert server.request("POST", "/v1/streams/events:trim?force=true", {"before": "tail"}).status == 200
     assert "No request removes" in next_step(erase(server, "/v1/streams/events", body, "?dry_run=true"), "distinct")
 
 

@@ -72,7 +72,7 @@ def test_failed_missed_and_orphaned_records_are_listed_until_they_are_dismissed(
     assert kinds(problems(server)) == set()
     for name in ("careful", "careless"):
         assert settle(server, name, term=[{"ack_id": take(server, name, 1)[0]["ack_id"]}]) == ["ok"]
-    server.request("POST", "/v1/streams/short:trim", {"before": "tail"})
+    server.request("POST", "/v1/streams/short:trim?force=true", {"before": "tail"})
     server.request("DELETE", "/v1/streams/gone?force=true")
     lasting = {("records_dropped", "careless"), ("subscription_stream_deleted", "orphan")}
     wait_for_problems(server, {("dead_letters", "careful"), ("records_missed", "late"), *lasting})
@@ -96,7 +96,7 @@ def test_failed_missed_and_orphaned_records_are_listed_until_they_are_dismissed(
     orphan = ("subscription_stream_deleted", "orphan")
     wait_for_problems(server.start(), {orphan})
     server.append("short", 1)
-    server.request("POST", "/v1/streams/short:trim", {"before": "tail"})
+    server.request("POST", "/v1/streams/short:trim?force=true", {"before": "tail"})
     wait_for_problems(server, {orphan, ("records_missed", "late")})
     for query, status in ("type=stream&name=s", 400), ("type=view&name=v&missed=1", 400), (
             "type=subscription&name=none&missed=1", 404):
@@ -110,7 +110,7 @@ def test_a_loss_beyond_the_listed_problems_can_be_dismissed(fresh, tmp_path):
     names = {f"reader{number}" for number in range(1001)}
     for name in names:
         subscribe(server, name, "s")
-    server.request("POST", "/v1/streams/s:trim", {"before": "tail"})
+    server.request("POST", "/v1/streams/s:trim?force=true", {"before": "tail"})
     listing = until(lambda: problems(server), accept=lambda listing: listing["total"] == 1001, interval=1)
     [omitted] = names - {item["resource"]["name"] for item in listing["items"]}
     Cli(tmp_path, server).run("problems", "--dismiss", omitted)

@@ -36,7 +36,7 @@ def test_views_share_a_bounded_number_of_workers_and_survive_their_death(fresh):
     until(lambda: kills(server, pool="continuous", reason="crashed") == len(running))
     append(server, "numbers", [{"n": 2}])
     for view in views:
-        wait_for(server, f"/v1/views/{view}/rows", lambda page: page["items"][0]["value"] == {"total": 3})
+        wait_for(server, f"/v1/views/{view}/rows?fresh=false", lambda page: page["items"][0]["value"] == {"total": 3})
         assert server.request("DELETE", f"/v1/views/{view}").status == 204
     assert poll(lambda: not list((server.directory / "data/sql-state").iterdir()))
 
@@ -56,7 +56,8 @@ def test_a_slow_query_is_moved_away_from_the_view_that_it_delays(fresh):
 
     until(is_moved)
     append(server, "numbers", [{"n": 1}])
-    wait_for(server, "/v1/views/total/rows", lambda page: page["items"][0]["value"] == {"total": appended + 1})
+    wait_for(server, "/v1/views/total/rows?fresh=false",
+             lambda page: page["items"][0]["value"] == {"total": appended + 1})
     assert kills(server, pool="continuous") == 1
     assert server.get("/v1/queries/spin").json["state"] != "failed"
 

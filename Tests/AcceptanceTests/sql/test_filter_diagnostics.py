@@ -69,7 +69,7 @@ def test_a_subscription_reports_mistakes_until_its_filter_is_corrected(server, s
     until(lambda: "warnings" not in status(server, name) and name not in listed())
 
 
-@pytest.mark.parametrize("mode", [["--values"], ["--exec", "cat"]])
+@pytest.mark.parametrize("mode", [["--values", "--ack"], ["--exec", "cat"]])
 def test_consume_prints_warnings_and_filter_errors(server, stream, name, tmp_path, mode):
     server.append_lines(stream, [{"total": 5}, {"total": POISON}])
     done = Cli(tmp_path, server).run(

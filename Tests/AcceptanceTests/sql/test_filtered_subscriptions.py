@@ -416,7 +416,7 @@ def test_a_source_rejects_a_filter(server, stream, name):
 def test_the_command_line_sets_filters(server, stream, name, tmp_path):
     cli = Cli(tmp_path, server)
     append_numbers(server, stream, range(5))
-    consume = ("consume", name, "--stream", stream, "--until-empty", "--values")
+    consume = ("consume", name, "--stream", stream, "--until-empty", "--values", "--ack")
     assert cli.run(*consume, "--where", "n > 2", "--select", "-n AS m").output.split() == ['{"m":-3}', '{"m":-4}']
     assert 'has --where "n > 2"' in cli.run(*consume, "--where", "n > 1", code=1).error
     cli.run("subscriptions", "change", name, "--where", "n = 1", "--select", "none")

@@ -100,7 +100,7 @@ def test_the_action_of_a_query_with_a_gap_skips_it(server):
     assert server.request("POST", "/v1/queries/copy:pause").status == 200
     append(server, "moves", [{"item": "cup", "n": 2}])
     rows(server, "stock")
-    assert server.request("POST", "/v1/streams/moves:trim", {"before": "tail"}).status == 200
+    assert server.request("POST", "/v1/streams/moves:trim?force=true", {"before": "tail"}).status == 200
     append(server, "moves", [{"item": "cup", "n": 3}])
     assert server.request("POST", "/v1/queries/copy:resume").status == 200
     perform(server, find(server, ("query_failed", "copy"))["query_failed"])
@@ -108,18 +108,27 @@ def test_the_action_of_a_query_with_a_gap_skips_it(server):
     find(server)
 
 
-def test_a_query_that_rejects_many_records_is_a_problem_until_they_are_valid_again(server):
+def test_a_query_that_discards_a_record_is_a_problem_until_it_is_dismissed(server):
     server.create("events")
     create(server, "queries", "parse", "SELECT json(text) AS value FROM events", into="parsed")
     append(server, "events", [{"text": "1"}, {"text": "{"}] * 10)
-    assert "50%" in find(server, ("query_rejecting", "parse"))["query_rejecting"]["message"]
+    assert "rejected 10 records" in find(server, ("query_rejecting", "parse"))["query_rejecting"]["message"]
     assert server.stop() == 0
     server.start()
     assert server.request("POST", "/v1/problems:dismiss?type=query&name=parse&failed=11").status == 400
     perform(server, find(server, ("query_rejecting", "parse"))["query_rejecting"])
     find(server)
-    append(server, "events", [{"text": "{"}])
-    find(server, ("query_rejecting", "parse"))
+    append(server, "events", [{"text": "{"}] + [{"text": "1"}] * 200)
+    wait_for_records(server, "parsed", 210)
+    assert "rejected 1 record." in find(server, ("query_rejecting", "parse"))["query_rejecting"]["message"]
+
+
+def test_a_query_with_many_dead_letters_is_a_problem_until_its_records_are_valid_again(server):
+    server.create("events")
+    create(server, "queries", "parse", "SELECT json(text) AS value FROM events", into="parsed",
+           dead_letter={"stream": "dead"})
+    append(server, "events", [{"text": "1"}, {"text": "{"}] * 10)
+    assert "50%" in find(server, ("query_rejecting", "parse"))["query_rejecting"]["message"]
     append(server, "events", [{"text": "1"}] * 200)
     find(server)
 
@@ -184,7 +193,7 @@ def test_a_view_without_its_input_never_looks_healthy(server, tmp_path):
     assert "was deleted" in Cli(tmp_path, server).run("views", "resume", "stock", code=1).error
     server.stop()
     server.start()
-    assert server.get("/v1/views/stock/rows/cup").headers["millrace-view-state"] == "failed"
+    assert server.get("/v1/views/stock/rows/cup?fresh=false").headers["millrace-view-state"] == "failed"
 
 
 def test_dead_letters_do_not_reach_a_view_that_took_their_streams_name(server):
@@ -219,5 +228,5 @@ def test_an_inbox_is_a_problem_if_its_events_exceed_the_limit_of_all_requests(se
     path = server.request("PUT", "/v1/inboxes/hook", {"stream": "moves", "scheme": "url"}).json["path"]
     for _ in range(5):
         subprocess.run(["curl", "-s", *flags, "--json", "@-", f"http://127.0.0.1:{server.port}{path}"],
-                       input=b"1" * 5_000_000, capture_output=True, check=False, timeout=60)
+                       input=b"1" * (26 << 20), capture_output=True, check=False, timeout=60)
     assert "too_large" in find(server, ("inbox_rejecting", "hook"))["inbox_rejecting"]["message"]

@@ -135,7 +135,7 @@ def test_a_view_stops_at_its_creators_quota_and_continues_when_there_is_room(adm
 
     status = wait_for(admin, "/v1/views/acme.visitors", lambda view: view["state"] == "failed")
     assert 128 << 10 < int(status["state_bytes"]) <= 256 << 10 and "stored_bytes" in status["last_error"]["message"]
-    page = admin.get("/v1/views/acme.visitors/rows").json
+    page = admin.get("/v1/views/acme.visitors/rows?fresh=false").json
     assert page["view_state"] == "failed" and 0 < page["items"][0]["value"]["n"] < 2000
     admin.create("acme.other")
     assert_over_limit(acme.append("acme.other", "x" * (128 << 10)), "stored_bytes")

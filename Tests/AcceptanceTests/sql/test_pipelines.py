@@ -37,7 +37,8 @@ def results(server, stream, count):
 def test_a_window_waits_for_a_shard_that_an_upstream_query_merges(server):
     create(server, "queries", "rename", "SELECT at AS ts FROM wide", into="a")
     create(server, "queries", "copy", "SELECT * FROM a", into="b")
-    create(server, "queries", "count", COUNT.format("b"), into="out", window={"size": "1m"}, time="ts", idle=None)
+    create(server, "queries", "count", COUNT.format("b"), into="out", window={"size": "1m"}, time="ts", idle=None,
+           lateness="2s")
     for shard, minute in [(0, 0), (1, 0), (0, 1), (0, 2), (0, 3), (1, 1), (1, 2), (1, 3)]:
         append(server, "wide", [{"at": minute * 60_000 + 30_000}], shard=shard)
         settle(server, "rename", "copy", "count")
@@ -55,8 +56,8 @@ def test_a_paused_upstream_query_holds_the_watermark(server):
     create(server, "queries", "count", COUNT.format("b"), into="out", window={"size": "10ms"}, time="ts", idle="10ms",
            lateness="0s")
     create(server, "views", "total", "SELECT count(*) AS n FROM b")
-    assert "is paused" in server.get("/v1/views/total/rows?fresh=true").json["warnings"][0]
-    assert "is paused" in server.request("POST", "/v1/sql?fresh=true", "SELECT * FROM total").json["warnings"][0]
+    for response in (server.get("/v1/views/total/rows"), server.request("POST", "/v1/sql", "SELECT * FROM total")):
+        assert response.json["code"] == "view_stopped" and "fresh=false" in response.json["detail"], response
     settle(server, "count")
     time.sleep(0.5)
     post(server, "queries/copy:resume")
@@ -116,7 +117,7 @@ def test_windows_follow_the_local_calendar(server, size, expected):
     append(server, "a", [{"ts": f"2025-03-{day}:30:00Z"} for day in ("29T22", "29T23", "30T21", "31T22")])
     post(server, "streams/a:close")
     create(server, "queries", "q", "SELECT substr(iso(:start), 1, 13), (:end - :start) / 3600000, count(*) FROM a",
-           into="out", window={"size": size, "zone": "Europe/Berlin"}, time="ts")
+           into="out", window={"size": size, "zone": "Europe/Berlin"}, time="ts", lateness="2s")
     assert results(server, "out", len(expected)) == expected
 
 
@@ -137,7 +138,8 @@ def test_partial_aggregates_give_the_same_results_as_stored_records(server):
                                                     "window": window}).json["rows"]
                  for one in ("1", "(SELECT 1)")]
         assert canonical_rows(found[0]) == canonical_rows(found[1]), (columns, clauses, window)
-    create(server, "queries", "q", "SELECT flag FROM a GROUP BY flag", into="out", window={"size": "1d"}, time="ts")
+    create(server, "queries", "q", "SELECT flag FROM a GROUP BY flag", into="out", window={"size": "1d"}, time="ts",
+           lateness="2s")
     assert settle(server, "q")["state_rows"] == "2"
     post(server, "streams/a:close")
     assert str(results(server, "out", 2)) == "[[False], [True]]"
@@ -146,7 +148,8 @@ def test_partial_aggregates_give_the_same_results_as_stored_records(server):
 def test_a_large_result_is_written_in_parts_across_a_crash(server):
     append(server, "a", [{"n": number, "ts": 0} for number in range(700)])
     post(server, "streams/a:close")
-    create(server, "queries", "q", "SELECT n, printf('%100000d', n) FROM a", into="b", window={"size": "1d"}, time="ts")
+    create(server, "queries", "q", "SELECT n, printf('%100000d', n) FROM a", into="b", window={"size": "1d"}, time="ts",
+           lateness="2s")
     wait_for(server, "/v1/queries/q", lambda status: status["records_out"] != "0")
     server.kill()
     server.start()

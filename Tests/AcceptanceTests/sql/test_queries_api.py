@@ -39,7 +39,7 @@ def test_a_lookup_keeps_keys_and_a_reset_repeats_the_output(server, stream, name
     assert (query["inputs"], query["into"]) == ([stream, users], f"{name}.out")
     expected = [("u1", {"id": 1, "name": "Ada"}), ("u2", {"id": 2, "name": None})]
     assert sorted((one["key"], one["value"]) for one in wait_for_records(server, f"{name}.out", 2)) == expected
-    assert server.request("POST", f"/v1/queries/{name}:reset").status == 200
+    assert server.request("POST", f"/v1/queries/{name}:reset?force=true").status == 200
     assert len(wait_for_records(server, f"{name}.out", 4)) == 4
     assert server.request("DELETE", f"/v1/queries/{name}").status == 204
     assert len(server.read_all(f"{name}.out")) == 4
@@ -53,7 +53,7 @@ def test_a_query_whose_input_was_trimmed_is_a_problem_until_it_skips_the_gap(ser
     assert server.request("POST", f"{path}:pause").status == 200
     wait_for(server, path, lambda status: status["state"] == "paused")
     append(server, stream, [{"n": 1}, {"n": 2}])
-    assert server.request("POST", f"/v1/streams/{stream}/shards/0:trim", {"before": "2"}).status == 200
+    assert server.request("POST", f"/v1/streams/{stream}/shards/0:trim?force=true", {"before": "2"}).status == 200
     assert server.request("POST", f"{path}:resume").status == 200
     assert "trimmed" in wait_for(server, path, lambda status: status["state"] == "failed")["last_error"]["message"]
 
@@ -149,7 +149,7 @@ def test_the_commands_create_read_follow_and_preview(server, stream, name, tmp_p
     assert len(cli.run("sql", HOT.format(stream), *window).output.splitlines()) == 2
     cli.run("queries", "create", f"{name}.hot", HOT.format(stream), *window, "--lateness=0s", f"--into={name}.out")
     assert values(server, f"{name}.out", 1)[0]["page"] == "b"
-    for action in (["pause"], ["resume", "--skip"], ["reset", "--yes"], ["delete", "--yes"]):
+    for action in (["pause"], ["resume", "--skip"], ["reset", "--yes", "--force"], ["delete", "--yes"]):
         cli.run("queries", *action, f"{name}.hot")
 
     with cli.start("sql", "--follow", counts) as sql, cli.start("views", "rows", name, "--follow") as follower:

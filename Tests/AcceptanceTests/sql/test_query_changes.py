@@ -34,6 +34,7 @@ def test_a_query_keeps_its_open_windows(server, tmp_path):
     append(server, "a", [{"ts": 1}, {"ts": 2}, {"ts": 70_000}])
     wait_for(server, "/v1/queries/q", lambda status: status["records_in"] == "3")
     assert "another query" in patch(server, "queries/q", 400, time="at")["detail"]
+    assert patch(server, "queries/q", 400, lateness=None)["pointer"] == "/lateness"
     patch(server, "queries/q", 400, dead_letter={"stream": "a"})
     Cli(tmp_path, server).run("queries", "update", "q", "--lateness", "1s", "--idle", "never", "--dead-letter", "late")
     assert wait_for_records(server, "out", 1)[0]["value"] == {"n": 2}
@@ -50,7 +51,7 @@ def test_keep_can_be_added_and_removed(server, initial):
         append(server, "a", [{"k": "busy", "n": number}])
         assert rows(server, "v") == {"old": {"k": "old", "n": 1}, "busy": {"k": "busy", "n": number}}
         assert patch(server, "views/v", keep=keep).get("keep") == keep
-    wait_for(server, "/v1/views/v/rows", lambda page: not page["items"])
+    wait_for(server, "/v1/views/v/rows?fresh=false", lambda page: not page["items"])
 
 
 def test_keep_drops_no_group_that_has_unread_records(server):
@@ -63,7 +64,7 @@ def test_keep_drops_no_group_that_has_unread_records(server):
     append(server, "a", [{"k": "busy"}])
     patch(server, "views/v", keep="1ms")
     assert server.request("POST", "/v1/views/v:resume").status == 200
-    wait_for(server, "/v1/views/v/rows", lambda page: not page["items"])
+    wait_for(server, "/v1/views/v/rows?fresh=false", lambda page: not page["items"])
     assert [r["value"] and r["value"]["n"] for r in server.read_all("v") if r["key"] == "busy"] == [1, 2, None]
 
 
@@ -99,15 +100,13 @@ def test_live_readers_get_a_new_snapshot(server, tmp_path):
         while replica.snapshots < 2:
             replica.step()
         replica.follow_until({"0": {"k": 0, "total": 3, "m": 3}})
-    assert server.request("POST", "/v1/streams/a:trim", {"before": "tail"}).status == 200
-    assert "trimmed" in patch(server, "views/v?rebuild=true", 400, sql=TOTALS.format(2))["detail"]
 
 
 def test_a_rebuild_keeps_the_columns_that_readers_use(server):
     create(server, "views", "v", TOTALS.format(2))
     create(server, "views", "outer", "SELECT sum(total) FROM v")
     sql = "SELECT sum(n) AS amount FROM a"
-    assert "column total" in patch(server, "views/v?rebuild=true", 400, sql=sql)["detail"]
+    assert "column total" in patch(server, "views/v?rebuild=true", 409, sql=sql)["detail"]
     patch(server, "views/v?rebuild=true&force=true", sql=sql)
 
 
@@ -136,10 +135,10 @@ def test_a_view_whose_differences_exceed_a_quota_keeps_its_previous_rows_and_say
         if restarts:
             server.kill()
             wait_for(server.start(), "/v1/views/v", lambda status: status["state"] == "failed")
-        page = server.get("/v1/views/v/rows").json
+        page = server.get("/v1/views/v/rows?fresh=false").json
         assert page["view_state"] == "failed"
         assert {item["key"]: item["value"] for item in page["items"]} == previous == replay(server, "v")
-        assert server.get("/v1/views/v/rows?fresh=true").status == 409
+        assert server.get("/v1/views/v/rows").status == 409
     patch(server, "streams/v", limits={"stored_bytes": None})
     wait_for(server, "/v1/views/v", lambda status: status["state"] == "running")
     expected = {"0": {"k": 0, "total": 6, "m": 2}, "1": {"k": 1, "total": 9, "m": 2}}

@@ -6,7 +6,7 @@ from support.polling import until
 from support.query_api import append, create, rows, wait_for, wait_for_records
 
 START = 1_748_851_200_000
-MINUTES = {"window": {"size": "1m"}, "time": "ts"}
+MINUTES = {"window": {"size": "1m"}, "time": "ts", "lateness": "2s"}
 UNPAID = "SELECT o.id FROM orders o WHERE NOT EXISTS (SELECT 1 FROM payments p WHERE p.id = o.id)"
 
 
@@ -32,7 +32,7 @@ def test_closing_the_inputs_closes_the_last_windows_and_intervals(node):
     count = "SELECT count(*) AS n FROM orders"
     create(node, "queries", "before", count, into="before", idle=None, **MINUTES)
     join = {"payments": {"before": "0s", "after": "15m"}}
-    create(node, "queries", "unpaid", UNPAID, into="unpaid", join=join, time="ts", idle=None)
+    create(node, "queries", "unpaid", UNPAID, into="unpaid", join=join, time="ts", lateness="2s", idle=None)
     wait_for(node, "/v1/queries/before", lambda query: query["records_in"] == "3")
     close(node, "orders")
     create(node, "queries", "after", count, into="after", **MINUTES)
@@ -55,7 +55,7 @@ def test_a_closed_output_fails_the_query_and_leaves_a_view_readable(node):
     for path, stream in [("queries/copy", "copies"), ("views/latest", "keyless")]:
         failed = wait_for(node, f"/v1/{path}", lambda query: query["state"] == "failed")
         assert f'"{stream}" is closed' in failed["last_error"]["message"]
-    assert wait_for(node, "/v1/views/latest/rows/1", bool) == {"n": 1}
+    assert wait_for(node, "/v1/views/latest/rows/1?fresh=false", bool) == {"n": 1}
     assert node.request("DELETE", "/v1/streams/copies?force=true").status == 204
     node.create("copies")
     assert node.request("POST", "/v1/queries/copy:reset").status == 200

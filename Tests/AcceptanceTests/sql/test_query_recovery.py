@@ -148,8 +148,10 @@ def test_a_reset_removes_each_row_once_and_survives_a_crash(started):
     server = started
     append(server, "numbers", numbers(0, 50), shard=0)
     check_exactly_once(server)
+    for query in ("copy", "windows"):
+        wait_for(server, f"/v1/queries/{query}", lambda status: status["lag"] == "0")
     assert server.request("POST", "/v1/streams/numbers/shards/0:trim", {"before": "48"}).status == 200
-    assert server.request("POST", "/v1/views/totals:reset").status == 200
+    assert server.request("POST", "/v1/views/totals:reset?force=true").status == 200
     server.kill()
     server.start()
     expected = {"g6": {"g": "g6", "n": 1, "total": 48}, "g0": {"g": "g0", "n": 1, "total": 49}}
@@ -167,10 +169,10 @@ def test_a_view_outlives_its_input_and_follows_a_new_one_after_a_reset(started):
     for _ in range(2):
         status = wait_for(server, "/v1/views/totals", lambda status: status["state"] == "failed")
         assert '"numbers" was deleted' in status["last_error"]["message"]
-        assert server.get("/v1/views/totals/rows/g1").json == before["g1"]
+        assert server.get("/v1/views/totals/rows/g1?fresh=false").json == before["g1"]
         server.kill()
         server.start()
-    assert server.request("POST", "/v1/views/totals:reset").status == 200
+    assert server.request("POST", "/v1/views/totals:reset?force=true").status == 200
     assert list(rows(server, "totals")) == ["g2"]
     assert state_files(server)
     assert server.request("DELETE", "/v1/views/totals").status == 204

@@ -66,7 +66,7 @@ def test_a_view_serves_its_rows_on_a_full_disk_and_catches_up_afterwards(server,
     assert server.request("POST", "/v1/views/totals:resume").status == 200
     for _ in range(2):
         wait_for(server, "/v1/views/totals", lambda view: view["state"] == "backoff")
-        response = server.get("/v1/views/totals/rows/ada")
+        response = server.get("/v1/views/totals/rows/ada?fresh=false")
         assert (response.status, response.json) == (200, {"user": "ada", "n": 1}), response
         assert response.headers["millrace-view-state"] == "backoff"
         server.kill()

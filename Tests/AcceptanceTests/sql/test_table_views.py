@@ -218,11 +218,11 @@ def test_a_reset_brings_the_readers_of_a_view_its_deletes(server):
         server.request("POST", f"/v1/{path}:pause")
     change(server, "a", [(1, None)])
     rows(server, "v")
-    for action in ("reset", "resume"):
-        server.request("POST", f"/v1/queries/copy:{action}")
+    for action in ("reset?force=true", "resume"):
+        assert server.request("POST", f"/v1/queries/copy:{action}").status == 200
     assert rows(server, "copied") == {"[]": {"n": 2}}
     for stream in "av":
-        server.request("POST", f"/v1/streams/{stream}:trim", {"before": "tail"})
+        assert server.request("POST", f"/v1/streams/{stream}:trim?force=true", {"before": "tail"}).status == 200
     server.request("POST", "/v1/views/total:resume")
     [problem] = wait_for(server, "/v1/problems", lambda page: page["items"])["items"]
     server.request("POST", problem["action"]["requests"][0]["path"])

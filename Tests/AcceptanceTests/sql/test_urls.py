@@ -157,14 +157,14 @@ def test_the_rows_of_a_view_load_in_one_response(server, orders):
     assert server.request("DELETE", f"/v1/views/{orders}.ids").status == 204
 
 
-def test_an_export_of_a_view_includes_the_keys_on_request(server, stream, tmp_path):
+def test_an_export_of_a_view_keeps_its_keys_apart_from_a_column_of_the_same_name(server, stream, tmp_path):
     query_api.append(server, stream, [{"item": "=1+1", "count": 2}, {"item": "tea, green", "count": 7}])
     view = f"{stream}.sold"
     sql = f'SELECT sum(count) AS sold, count(*) AS _key FROM "{stream}" GROUP BY item'
     query_api.create(server, "views", view, sql)
     rows = f"/v1/views/{view}/rows?fresh=true"
-    assert table(server.get(f"{rows}&format=csv")) == [["sold", "_key"], ["2", "1"], ["7", "1"]]
-    keyed = server.get(f"{rows}&format=csv&include_key=true")
+    assert table(server.get(f"{rows}&format=csv&include_key=false")) == [["sold", "_key"], ["2", "1"], ["7", "1"]]
+    keyed = server.get(f"{rows}&format=csv")
     assert table(keyed) == [["_key", "sold", "_key:1"], ["'=1+1", "2", "1"], ["tea, green", "7", "1"]]
     assert table(server.get(f"{rows}&format=csv&include_key=true&escape_formulas=false"))[1][0] == "=1+1"
     lines = server.get(f"{rows}&format=ndjson&include_key=true").body.decode()

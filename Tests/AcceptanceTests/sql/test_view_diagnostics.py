@@ -69,7 +69,7 @@ def test_a_failed_refresh_cannot_be_skipped_and_succeeds_once_the_row_is_correct
     assert "overflow" in failure["message"] and "skip=true" not in failure["message"]
     server.request("POST", "/v1/views/v:resume?skip=true")
     wait_for(server, "/v1/views/v", lambda status: status["state"] == "failed" and status["last_error"] != failure)
-    assert {item["key"]: item["value"] for item in server.get("/v1/views/v/rows").json["items"]} == before
+    assert {item["key"]: item["value"] for item in server.get("/v1/views/v/rows?fresh=false").json["items"]} == before
     change(server, "accounts", [(3, {"id": 3})])
     assert server.request("POST", "/v1/views/v:resume").status == 200
     assert list(rows(server, "v").values()) == [{"middle": 2}]

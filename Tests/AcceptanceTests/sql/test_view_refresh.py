@@ -34,7 +34,7 @@ def values(server, view):
 
 def published(server, view):
     """Returns the rows without asking for a refresh."""
-    return [item["value"] for item in server.get(f"/v1/views/{view}/rows").json["items"]]
+    return [item["value"] for item in server.get(f"/v1/views/{view}/rows?fresh=false").json["items"]]
 
 
 def patch(server, path, body):
@@ -99,11 +99,12 @@ def test_only_fresh_reads_of_new_records_shorten_the_interval(server):
     order(server, "eve", 4)
     wait_for(server, "/v1/views/v", lambda view: view["records_in"] == "3")
     assert server.request("POST", "/v1/views/v:pause").status == 200
-    assert server.get("/v1/views/v/rows?fresh=true").json["code"] == "view_stopped"
-    assert "paused" in server.get("/v1/views/sum/rows?fresh=true").json["warnings"][0]
+    assert server.get("/v1/views/v/rows").json["code"] == "view_stopped"
+    assert server.get("/v1/views/sum/rows").json["code"] == "view_stopped"
+    assert published(server, "sum") == [{"total": 3}]
     server.kill()
     server.start()
-    assert server.get("/v1/views/v/rows?fresh=true").json["code"] == "view_stopped"
+    assert server.get("/v1/views/v/rows").json["code"] == "view_stopped"
     assert server.request("POST", "/v1/views/v:resume").status == 200
     until(lambda: published(server, "sum") == [{"total": 7}])
 

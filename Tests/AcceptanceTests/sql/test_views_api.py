@@ -97,8 +97,8 @@ def test_fresh_rows_of_a_paused_view_are_an_error_and_resume_catches_up(server, 
     assert server.request("POST", f"/v1/views/{view}:pause").json["desired_state"] == "paused"
     wait_for(server, f"/v1/views/{view}", lambda status: status["state"] == "paused")
     append(server, stream, [order("u1")])
-    assert server.get(row_path(view, "u1")).json == before["u1"]
-    assert server.get(row_path(view, "u1") + "?fresh=true").json["code"] == "view_stopped"
+    assert server.get(row_path(view, "u1") + "?fresh=false").json == before["u1"]
+    assert server.get(row_path(view, "u1")).json["code"] == "view_stopped"
     assert server.request("POST", f"/v1/views/{view}:resume").status == 200
     assert rows(server, view)["u1"]["n"] == 2
 
@@ -135,7 +135,7 @@ def test_a_live_reader_loses_the_rows_that_a_reset_removes(server, stream, view)
     with contextlib.closing(Replica(server, f"/v1/views/{view}/rows")) as replica:
         replica.follow_until(rows(server, view))
         assert server.request("POST", f"/v1/streams/{stream}/shards/0:trim", {"before": "1"}).status == 200
-        assert server.request("POST", f"/v1/views/{view}:reset").status == 200
+        assert server.request("POST", f"/v1/views/{view}:reset?force=true").status == 200
         assert list(expected := rows(server, view)) == ["new"]
         replica.follow_until(expected)
 

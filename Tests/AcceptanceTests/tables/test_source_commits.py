@@ -49,7 +49,7 @@ def test_a_snapshot_removes_the_rows_that_it_lacks_and_appears_at_once(server, t
     server.kill()
     log.commit(change("t", {"id": 8}))
     wait_for(server.start(), "/v1/views/ids", lambda view: view["records_in"] == "7")
-    assert len(server.get("/v1/views/ids/rows").json["items"]) == 4
+    assert len(server.get("/v1/views/ids/rows?fresh=false").json["items"]) == 4
 
     if is_table:
         assert server.get("/v1/streams/t/table").json["loading"] is True
@@ -76,7 +76,7 @@ def test_a_view_whose_first_input_is_a_plain_stream_hides_an_unfinished_snapshot
     log.commit(change("t", {"id": 1}))
     wait_for(server, "/v1/views/ids", lambda view: view["records_in"] == "5")
     time.sleep(1.3 if settings else 0)
-    assert [row["value"] for row in server.get("/v1/views/ids/rows").json["items"]] == [{"id": 0}]
+    assert [row["value"] for row in server.get("/v1/views/ids/rows?fresh=false").json["items"]] == [{"id": 0}]
     log.commit(mark("t", "COMPLETE"))
     wait_for_ids(server, "ids", [1])
 
@@ -210,7 +210,7 @@ def test_a_commit_that_exceeds_one_step_of_a_view_appears_at_once(server, tmp_pa
     assert "different commits" in wait_for(server, "/v1/views/mixed", lambda view: view["warnings"])["warnings"][0]
 
     def turn_of(key):
-        return server.get(f"/v1/views/wide/rows/{key}").json.get("turn", 0)
+        return server.get(f"/v1/views/wide/rows/{key}?fresh=false").json.get("turn", 0)
 
     def has_arrived(turn):
         first, last = turn_of(100), turn_of(249)

@@ -31,8 +31,9 @@ def sql(server, text, **fields):
     return response.json
 
 
-def trim(server, stream):
-    assert server.request("POST", f"/v1/streams/{stream}:trim", {"before": "tail"}).status == 200
+def trim(server, stream, query=""):
+    response = server.request("POST", f"/v1/streams/{stream}:trim{query}", {"before": "tail"})
+    assert response.status == 200, response
 
 
 def test_every_reader_gets_the_rows_whose_records_were_trimmed(server, name):
@@ -48,7 +49,8 @@ def test_every_reader_gets_the_rows_whose_records_were_trimmed(server, name):
     assert sql(server, f'SELECT v FROM "{name}" WHERE _key = \'3\'')["rows"] == [[3]]
     assert "$history" in sql(server, f'SELECT max(_time) FROM "{name}"')["warnings"][0]
     assert server.get(f"/v1/views/{name}/rows/2").json == {"id": 2, "v": 20}
-    assert server.get(f"/v1/views/{name}/rows?format=csv").body.split() == b"id,v 2,20 3,3 4,4 5,5".split()
+    assert server.get(f"/v1/views/{name}/rows?format=csv").body.split() == (
+        b'_key,id,v "2",2,20 "3",3,3 "4",4,4 "5",5,5'.split())
     create(server, "views", f"{name}.sum", f'SELECT sum(v) AS v FROM "{name}"')
     assert rows(server, f"{name}.sum") == {"[]": {"v": 32}}
     assert "warnings" not in server.get(f"/v1/views/{name}.sum/rows").json
@@ -136,7 +138,7 @@ def test_a_view_that_lost_its_input_continues_only_with_a_reset(server, name):
     assert server.request("POST", f"{path}:pause").status == 200
     wait_for(server, path, lambda status: status["state"] == "paused")
     change(server, name, [(1, {"v": 5})])
-    trim(server, name)
+    trim(server, name, "?force=true")
     for action in ("resume", "resume?skip=true"):
         assert server.request("POST", f"{path}:{action}").status == 200
         wait_for(server, path, lambda status: status["state"] == "failed")
@@ -154,7 +156,7 @@ def test_one_row_that_a_view_rejects_is_a_problem(server, name):
     change(server, name, [(n, {"v": 1}) for n in range(300)] + [("k" * 5000, {"v": 1})])
     create(server, "views", f"{name}.all", f'SELECT * FROM "{name}"')
     [problem] = until(lambda: problems_of(server, f"{name}.all"), interval=0.2)
-    assert problem["kind"] == "query_rejecting" and "less than 1%" in problem["message"]
+    assert problem["kind"] == "query_rejecting" and "rejected 1 record." in problem["message"]
 
 
 def test_a_key_is_erased_only_after_its_row_is_deleted(server, name):
@@ -180,7 +182,10 @@ def test_retention_waits_for_a_table_that_cannot_store_its_rows(fresh):
     until(lambda: ("query_retrying", "t") in kinds(problems(server)), interval=0.2)
     assert server.request("POST", "/v1/streams/t:trim", {"before": "tail"}).status == 503
     assert server.request("POST", "/v1/streams/t/shards/0:trim", {"before": "100"}).status == 200
-    assert "is behind" in sql(server, "SELECT count(*) FROM t")["warnings"][0]
+    refusal = server.request("POST", "/v1/sql", "SELECT count(*) FROM t")
+    assert refusal.status == 503 and "fresh=false" in refusal.json["detail"], refusal
+    [[count]] = server.request("POST", "/v1/sql?fresh=false", "SELECT count(*) FROM t").json["rows"]
+    assert 500 <= count < 3000
     assert server.stop() == 0
     server.arguments = ()
     assert len(rows(server.start(), "t")) == 3000
@@ -235,6 +240,8 @@ def test_the_rows_equal_a_model_despite_trims_kills_and_a_restore(fresh, tmp_pat
 
     until(consume)
     assert rows(server, "s.rows") == model
+    for view in views:
+        assert rows(server, view)["[]"]["n"] == len(model)
     trim(server, "t")
     take_backup(server, tmp_path / "backup.tar")
     restored = fresh()
@@ -253,7 +260,7 @@ def test_a_view_that_missed_changes_of_another_view_continues_only_with_a_reset(
     wait_for(server, path, lambda status: status["state"] == "paused")
     append(server, name, [{"k": 1, "v": 5}])
     rows(server, source)
-    trim(server, source)
+    trim(server, source, "?force=true")
     for action in ("resume", "resume?skip=true"):
         assert server.request("POST", f"{path}:{action}").status == 200
         wait_for(server, path, lambda status: status["state"] == "failed")
