@@ -5,10 +5,12 @@ from support import query_api
 from support.tokens import Tokens
 
 
-def confirm(console, action, name):
+def confirm(console, action, name, *, force=False):
     console.choose(action)
     console.fill({f"Type {name} to confirm": name})
     console.click(action)
+    if force:
+        console.click(f"{action} anyway")
     expect(console.dialog).to_be_hidden()
 
 
@@ -35,8 +37,7 @@ def test_a_view_is_previewed_created_followed_and_deleted(console, server):
     with page.expect_download() as download:
         console.click("Download CSV")
     assert download.value.suggested_filename == "page-spend.csv"
-    assert download.value.path().read_text().split() == [
-        "_key,user,spent", f"<b>ada,<b>ada,{2**60}", "bob,bob,6", "eve,eve,7"]
+    assert download.value.path().read_text().split() == ["user,spent", f"<b>ada,{2**60}", "bob,6", "eve,7"]
 
     console.click("Pause")
     console.click("Pause")
@@ -97,6 +98,7 @@ def test_live_rows_and_sql_results_say_that_a_view_has_stopped(console, server, 
     console.click("SQL")
     console.fill({"Statement": f'SELECT * FROM "{name}"'})
     page.keyboard.press("Control+Enter")
+    console.click("Run on the last stored rows")
     console.see(f'The view "{name}" has failed, so its rows may be out of date.')
 
     query_api.wait_for(server, "/v1/problems", lambda found: name in str(found))
@@ -110,6 +112,57 @@ def test_live_rows_and_sql_results_say_that_a_view_has_stopped(console, server, 
     console.see("Running")
     expect(stale).to_be_hidden()
     server.request("DELETE", f"/v1/views/{name}")
+
+
+def test_the_last_rows_of_a_paused_view_are_shown_filtered_and_downloaded(console, server, stream, name):
+    query_api.append(server, stream, [{"user": f"u{number:04}"} for number in range(5001)])
+    query_api.create(server, "views", name, f'SELECT count(*) AS n FROM "{stream}" GROUP BY user')
+    assert server.get(f"/v1/views/{name}/rows/u0000").json == {"n": 1}
+    server.request("POST", f"/v1/views/{name}:pause")
+    query_api.append(server, stream, [{"user": "u0000"}])
+    page = console.open(server, f"/console/views/{name}")
+    console.see("too much data to follow live")
+    expect(console.rows("Rows").first).to_have_text("u00001")
+    console.click("Download CSV")
+    with page.expect_download() as download:
+        console.click("Download")
+    assert download.value.path().read_text().split()[:2] == ["_key,n", "u0000,1"]
+    page.get_by_text("Filter rows").click()
+    console.fill({"Where (SQL)": "_key = 'u0000'"})
+    console.click("Apply")
+    expect(console.rows("Rows")).to_have_text(["u00001"])
+    server.request("DELETE", f"/v1/views/{name}")
+
+
+def test_a_rebuild_over_a_trimmed_input_needs_a_second_confirmation(console, server, stream, name):
+    query_api.append(server, stream, [{"n": 5}, {"n": 7}])
+    query_api.create(server, "views", name, f'SELECT count(*) AS n FROM "{stream}"')
+    assert query_api.rows(server, name) == {"[]": {"n": 2}}
+    assert server.request("POST", f"/v1/streams/{stream}/shards/0:trim?force=true", {"before": "1"}).status == 200
+    console.open(server, f"/console/views/{name}")
+    console.click("Replace statement")
+    console.fill({"Statement": f'SELECT sum(n) AS n FROM "{stream}"'})
+    console.click("Replace")
+    console.click("Replace anyway")
+    expect(console.rows("Rows")).to_have_text(["[]7"])
+    server.request("DELETE", f"/v1/views/{name}")
+
+
+def test_a_query_links_to_the_stream_of_its_late_records(console, server, stream, name):
+    path = f"/v1/queries/{name}"
+    query_api.append(server, stream, [{"ts": 0}, {"ts": 600_000}])
+    query_api.create(
+        server, "queries", name, f'SELECT count(*) AS n FROM "{stream}"', into=name, window={"size": "1m"}, time="ts",
+        lateness="1s")
+    query_api.wait_for_records(server, name, 1)
+    page = console.open(server, f"/console/queries/{name}")
+    console.see("Kept in a stream that is created for the first rejected record")
+    query_api.append(server, stream, [{"ts": 1}])
+    query_api.wait_for(server, path, lambda query: "rejected_stream" in query)
+    page.reload()
+    page.locator(".facts").get_by_role("link", name=server.get(path).json["rejected_stream"]).click()
+    expect(console.rows("Records")).to_have_count(1)
+    server.request("DELETE", path)
 
 
 def test_a_query_that_exceeds_a_quota_is_said_to_continue_by_itself(console, server, stream, name):
@@ -134,6 +187,9 @@ def test_a_windowed_query_is_created_and_resumed_after_a_failure(console, server
     console.fill({
         "Name": "page-sums", "Statement": "SELECT sum(n) AS n FROM page-clicks", "Output stream": "page-sums",
         "Window": "fixed", "Window size": "1m", "Event time (SQL)": "ts"})
+    console.click("Create")
+    expect(page.get_by_label("Lateness")).to_have_attribute("aria-invalid", "true")
+    console.fill({"Lateness": "2s"})
     console.screenshot("query-form")
     console.click("Create")
     console.see("overflow")
@@ -141,7 +197,7 @@ def test_a_windowed_query_is_created_and_resumed_after_a_failure(console, server
     console.click("Skip and resume query page-sums")
     console.click("Skip and resume")
     assert query_api.wait_for_records(server, "page-sums", 1)[0]["value"] == {"n": 3}
-    confirm(console, "Reset", "page-sums")
+    confirm(console, "Reset", "page-sums", force=True)
     console.click("Queries")
     expect(console.rows("Queries").filter(has_text="page-sums")).to_contain_text("Failed")
 
@@ -194,6 +250,9 @@ def test_a_calendar_query_is_edited_and_a_view_downstream_warns_of_its_pause(con
     query_api.create(server, "views", name, f'SELECT sum(n) AS n FROM "{name}.days"')
     console.open(server, f"/console/views/{name}")
     console.see("A query or view that feeds the view")
+    query_api.append(server, stream, [{}])
+    console.page.reload()
+    console.see("fresh=false")
     for kind in ("views", "queries"):
         server.request("DELETE", f"/v1/{kind}/{name}")
 

@@ -16,7 +16,7 @@ def check(console, name):
 
 def test_turn_tiering_on_and_off(console, fresh, bucket):
     server = fresh(*bucket.serve_flags()).start()
-    server.create("orders")
+    server.create("orders", {"retention": {"age": "7d"}})
     server.append_lines("orders", [{"n": n} for n in range(500)])
     console.open(server, "/console/streams/orders?tab=storage")
     console.see("All records are in local storage.")

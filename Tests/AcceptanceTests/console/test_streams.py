@@ -77,9 +77,34 @@ def test_a_shorter_retention_is_confirmed_with_the_number_of_records(console, se
     console.fill({"Keep records for": "1s"})
     console.click("Save")
     console.see("3 records older than 1s will be deleted.")
-    assert server.get(f"/v1/streams/{stream}").json["retention"]["age"] == "7d"
+    assert server.get(f"/v1/streams/{stream}").json["retention"]["age"] is None
     console.click("Save and delete records")
     expect(console.page.locator(".facts")).to_contain_text("Keep records for1s")
+
+
+@pytest.mark.parametrize("is_table", [False, True])
+def test_a_stream_keeps_its_default_retention_until_an_age_is_entered(console, server, name, is_table):
+    def retention():
+        stream = server.get(f"/v1/streams/{name}").json
+        return stream["retention"]["age"], stream.get("default_retention", False)
+
+    def edit(fields):
+        console.click("Edit")
+        console.fill(fields)
+        console.click("Save")
+        expect(console.dialog).to_be_hidden()
+
+    default = ("7d", True) if is_table else (None, False)
+    console.open(server, "/console/streams")
+    console.click("Create stream")
+    console.fill({"Name": name, "Table": is_table})
+    console.click("Create stream")
+    console.see("7d (default)" if is_table else "Unlimited")
+    assert retention() == default
+    edit({"Keep at most": "1GiB"})
+    assert retention() == default
+    edit({"Keep records for": "30d"})
+    assert retention() == ("30d", False)
 
 
 def test_destructive_actions_are_in_a_menu_that_works_with_the_keyboard(console, server, stream):
@@ -127,6 +152,27 @@ def test_trim_previews_its_effect(console, server, stream):
     console.click("Delete records")
     console.see("This stream has no records")
     assert server.read_all(stream) == []
+
+
+def test_a_trim_of_unconsumed_records_needs_a_second_confirmation(console, server, stream, name):
+    server.append_lines(stream, [{"n": n} for n in range(3)])
+    assert server.request("PUT", f"/v1/subscriptions/{name}", {"stream": stream, "start": "earliest"}).status == 201
+    console.open(server, f"/console/streams/{stream}")
+    console.choose("Trim")
+    console.fill({"Delete": "offset", "Offset": "2"})
+    console.click("Review")
+    console.click("Delete records")
+    console.see("Accept the consequences?")
+    expect(console.dialog).to_contain_text(name)
+    console.check_accessibility()
+    console.screenshot("trim-force")
+    console.click("Cancel")
+    expect(console.dialog).to_contain_text(f"Trim {stream}?")
+    assert len(server.read_all(stream)) == 3
+    console.click("Delete records")
+    console.click("Delete records anyway")
+    console.see(f"Trimmed the stream {stream}.")
+    assert len(server.read_all(stream)) == 1
 
 
 def test_delete_needs_the_name_and_lists_the_resources_that_it_breaks(console, fresh):

@@ -115,7 +115,7 @@ def test_a_trimmed_dead_letter_is_shown_from_the_dead_letter_stream(console, ser
     message = post(server, jobs, "pull", {"max_messages": 1})["messages"][0]
     post(server, jobs, "ack", {"term": [{"ack_id": message["ack_id"]}]})
     until(lambda: any(one["place"] for one in server.get(f"/v1/subscriptions/{jobs}/dead_letters").json["items"]))
-    assert server.request("POST", f"/v1/streams/{jobs}/shards/0:trim", {"before": "5"}).status == 200
+    assert server.request("POST", f"/v1/streams/{jobs}/shards/0:trim?force=true", {"before": "5"}).status == 200
     console.open(server, f"/console/subscriptions/{jobs}?tab=dead_letters")
     console.rows("Dead letters").get_by_role("button", name="Details").click()
     console.see("This is the copy in the dead-letter stream.")
@@ -143,6 +143,10 @@ def test_seek_and_pause_show_their_effect_first(console, server, jobs):
     console.click("Seek")
     expect(stat(page, "Lag")).to_have_text("3")
 
+    console.click("Pause")
+    expect(console.dialog).to_contain_text("The stream keeps its records forever")
+    console.click("Cancel")
+    assert server.request("PATCH", f"/v1/streams/{jobs}", {"retention": {"age": "7d"}}).status == 200
     console.click("Pause")
     expect(console.dialog).to_contain_text("The lag is now 3 records.")
     expect(console.dialog).to_contain_text("keeps records for 7d")
