@@ -267,7 +267,7 @@ export class LiveView<T = any> {
  */
 /**
  * @typedef {object} AppendOptions
- * @property {string} [idempotencyKey] Also deduplicates your own repeated calls, for ten minutes.
+ * @property {string} [idempotencyKey] Also deduplicates your own repeated calls, for ten minutes to a day.
  * @property {boolean} [create] Whether to create the stream if it is missing.
  * @property {boolean} [close] Whether to close the stream atomically with this append.
  * @property {AbortSignal} [signal] An aborted append may still be stored.
@@ -275,7 +275,8 @@ export class LiveView<T = any> {
 /** @typedef {Record<string, unknown> | unknown[]} SqlParameters An object for `:name`, or an array for `?`. */
 /**
  * @typedef {object} SqlOptions
- * @property {boolean} [fresh] Whether to wait until the views in the statement include all earlier appends.
+ * @property {boolean} [fresh] By default, the statement waits until its views and tables include all earlier appends.
+ *   False reads their last stored rows at once.
  * @property {number} [timeoutMs] How long each attempt waits for data. The default is a minute.
  * @property {AbortSignal} [signal] Cancels the statement.
  */
@@ -358,7 +359,8 @@ export class Client {
      * @template [T=any]
      * @param {string} view
      * @param {unknown} key The row's `GROUP BY` value, or an array if there are several terms or none.
-     * @param {{fresh?: boolean, signal?: AbortSignal}} options `fresh` waits for all earlier appends.
+     * @param {{fresh?: boolean, signal?: AbortSignal}} options By default, the read waits until the view includes all
+     *   earlier appends, and fails if the view cannot catch up. `fresh: false` reads the last stored row at once.
      * @returns {Promise<T | undefined>}
      */
     getRow<T_4 = any>(view: string, key: unknown, { fresh, signal, ...unknown }?: {
@@ -749,7 +751,7 @@ export type ClientOptions = ConnectionOptions & {
 };
 export type AppendOptions = {
     /**
-     * Also deduplicates your own repeated calls, for ten minutes.
+     * Also deduplicates your own repeated calls, for ten minutes to a day.
      */
     idempotencyKey?: string | undefined;
     /**
@@ -771,7 +773,8 @@ export type AppendOptions = {
 export type SqlParameters = Record<string, unknown> | unknown[];
 export type SqlOptions = {
     /**
-     * Whether to wait until the views in the statement include all earlier appends.
+     * By default, the statement waits until its views and tables include all earlier appends.
+     * False reads their last stored rows at once.
      */
     fresh?: boolean | undefined;
     /**

@@ -24,7 +24,10 @@ def test_a_query_is_created_paused_resumed_reset_and_deleted(client, stream):
     assert next(output).value == {"n": 4}
     assert client.pause_query(name)["desired_state"] == "paused"
     assert client.resume_query(name)["desired_state"] == "running"
-    client.reset_query(name)
+    with pytest.raises(millrace.Conflict) as rejection:
+        client.reset_query(name)
+    assert rejection.value.code == "force_required"
+    client.reset_query(name, force=True)
     assert next(output).value == {"n": 4}
     assert [query["name"] for query in client.list_queries(name)] == [name]
     client.delete_query(name)
@@ -123,6 +126,45 @@ def test_reading_a_paused_view_returns_its_rows_and_warns_once(client, stream, c
     assert caplog.messages == [warning] * 2
 
 
+def test_only_fresh_false_and_a_follower_read_a_paused_view_that_is_behind(client, stream):
+    name = f"{stream}.behind"
+    statement = f'SELECT n FROM "{name}"'
+    client.create_view(name, f'SELECT count(*) AS n FROM "{stream}" GROUP BY k')
+    client.append(stream, {"k": "a"})
+    assert client.get_row(name, "a") == {"n": 1}
+    client.pause_view(name)
+    client.append(stream, {"k": "a"})
+    for read, expected in [
+        (lambda **options: client.get_row(name, "a", **options), {"n": 1}),
+        (lambda **options: list(client.rows(name, **options)), [("a", {"n": 1})]),
+        (lambda **options: client.sql(statement, **options).rows, [[1]]),
+        (lambda **options: list(client.stream_sql(statement, **options)), [[1]]),
+    ]:
+        with pytest.raises(millrace.Conflict, match="fresh=false"):
+            read()
+        assert read(fresh=False) == expected
+    events = client.follow_view(name)
+    assert [next(events).kind for _ in range(3)] == ["snapshot", "row", "ready"]
+
+
+def test_a_view_of_a_trimmed_stream_is_reset_or_rebuilt_only_with_force(client, stream):
+    name = f"{stream}.forced"
+    client.append_many(stream, [{"n": 5}, {"n": 7}])
+    client.create_view(name, f'SELECT count(*) AS n FROM "{stream}"')
+    assert client.get_row(name, ()) == {"n": 2}
+    client.call("POST", f"/v1/streams/{stream}/shards/0:trim?force=true", {"before": "1"})
+    total = f'SELECT sum(n) AS n FROM "{stream}"'
+    with pytest.raises(millrace.Conflict, match="force"):
+        client.reset_view(name)
+    with pytest.raises(millrace.Conflict, match="force"):
+        client.update_view(name, rebuild=True, sql=total)
+    client.pause_view(name)
+    assert client.update_view(name, rebuild=True, force=True, sql=total)["replacement"]["sql"] == total
+    client.reset_view(name, force=True)
+    client.resume_view(name)
+    assert client.get_row(name, ()) == {"n": 7}
+
+
 def test_settings_are_updated_and_removed(client, stream):
     name, sql = f"{stream}.updated", f'SELECT count(*) AS n FROM "{stream}" GROUP BY k'
     client.create_query(name, sql, into=f"{name}.days", window={"size": "1d", "zone": "Europe/Berlin"})
@@ -169,7 +211,7 @@ def test_a_table_is_read_and_followed_with_its_warnings(client, stream, caplog):
     client.call("PATCH", f"/v1/streams/{stream}", {"table": True})
     client.append(stream, {"n": 1}, key="a")
     assert client.get_row(stream, "a", fresh=True) == {"n": 1}
-    assert list(client.rows(stream)) == [("a", {"n": 1})]
+    assert list(client.rows(stream, fresh=False)) == [("a", {"n": 1})]
     events = iter(client.follow_view(stream))
     assert [next(events).kind for _ in range(3)] == ["snapshot", "row", "ready"]
     assert ["had been trimmed" in message for message in caplog.messages] == [True] * 3

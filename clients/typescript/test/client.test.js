@@ -482,6 +482,10 @@ test("a live view reports a pause and a deletion, and is connected only while it
   unsubscribe();
   await reaches("loading", 0);
   await admin.append(stream, { n: 2 }, { key: "b" });
+  await assert.rejects(admin.getRow(view, "a"), { code: "view_stopped" });
+  assert.deepEqual(await admin.getRow(view, "a", { fresh: false }), { n: 1 });
+  await assert.rejects(admin.sql(`SELECT n FROM "${view}"`), { code: "view_stopped" });
+  assert.deepEqual((await admin.sql(`SELECT n FROM "${view}"`, [], { fresh: false })).rows, [{ n: 1 }]);
   await admin.call("POST", `/v1/views/${view}:resume`);
   t.after(copy.subscribe(() => {}));
   await reaches("live", 2);

@@ -44,9 +44,10 @@
 -type event() ::
     {record, binary(), stored()} | {stream | closed | removed | gap | restored | binary(), binary() | null, map()}.
 %% An event of {@link fold_streams/5}: its kind, the name of its stream, and the record or the event's fields.
--type sql_options() :: #{params => map() | [millrace_json:json()], timeout => pos_integer()}.
+-type sql_options() :: #{params => map() | [millrace_json:json()], timeout => pos_integer(), fresh => boolean()}.
 %% The options of a statement. `params' has the values of named parameters (`:name') as a map, or of positional ones
 %% (`?') as a list. `timeout' (60 s) is how long each attempt waits for data, and replaces the client's `timeout'.
+%% `fresh' applies to the views and tables in the statement, as in {@link millrace_views:row/4}.
 -type row() :: [millrace_json:json()].
 %% One value for each column. A number that is too large to convert is `{json, Text}'.
 -type sql_summary() :: #{
@@ -152,7 +153,7 @@ shutdown(_) -> 5000.
 append(Client, Stream, Records) -> append(Client, Stream, Records, #{}).
 
 %% @doc Like {@link append/3}, with options. The server always deduplicates the client's automatic retries. Set
-%% `idempotency_key' to also deduplicate your own repeated calls for ten minutes.
+%% `idempotency_key' to also deduplicate your own repeated calls, for at least ten minutes and up to a day.
 -spec append(term(), binary(), record() | [record()], append_options()) -> millrace_producer:result().
 append(Client, Stream, Records, Options) ->
     case check(append, Stream, Options) of

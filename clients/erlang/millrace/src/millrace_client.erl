@@ -305,7 +305,7 @@ codes() -> [
     not_acceptable, opaque_values, request_timeout, unsupported_media_type, unsupported_encoding,
     unknown_expectation, unsupported_method, unsupported_transfer_coding, unsupported_http_version, record_too_large,
     body_too_large, batch_too_large, uri_too_long, headers_too_large, stream_not_found, shard_not_found,
-    exists_differently, already_exists, revision_mismatch, fixed_field, catalog_full, catalog_failed,
+    exists_differently, already_exists, revision_mismatch, fixed_field, catalog_full, catalog_failed, force_required,
     stream_closed, content_type_mismatch, stale_stream_seq, record_not_found, tier_not_configured, erasure_not_found,
     stream_replaced, stream_in_use, subscription_not_found, wrong_delivery, too_many_consumers, bad_ack_id,
     attempt_not_found, connector_not_found, connector_type_not_found, connector_refused, connector_program_failed,

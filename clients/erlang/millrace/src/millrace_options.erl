@@ -9,8 +9,8 @@
 %% @doc Checks that the required options are present, and that every option is known and valid.
 %% The options of other kinds are ignored, because a program may pass one map to several functions. A filter is
 %% never ignored.
--spec check(client | producer | consumer | reader | multistream | append | sql | resume | row | rows | follow,
-            term()) ->
+-spec check(client | producer | consumer | reader | multistream | append | sql | resume | force | row | rows
+            | follow, term()) ->
     ok | {error, millrace_client:failure()}.
 check(Kind, Options) when is_map(Options) ->
     {Required, Types} = schema(Kind),
@@ -68,7 +68,8 @@ schema(reader) ->
         values => {one_of, [terms, json]}, page => {integer, 1, 10000}, first => {integer, 1, 10000},
         where => text, select => text, on_skipped => function, on_warning => function}};
 schema(multistream) -> {[], maps:with([from, cursor, follow, values], element(2, schema(reader)))};
-schema(sql) -> {[], #{params => params, timeout => {ms, 1}}};
+schema(sql) -> {[], #{params => params, timeout => {ms, 1}, fresh => {one_of, [true, false]}}};
+schema(force) -> {[], #{force => {one_of, [true, false]}}};
 schema(resume) -> {[], #{skip => {one_of, [true, false]}}};
 schema(row) -> {[], #{fresh => {one_of, [true, false]}}};
 schema(rows) -> {[], #{fresh => {one_of, [true, false]}, page => {integer, 1, 1000}}};

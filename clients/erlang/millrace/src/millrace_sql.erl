@@ -37,14 +37,16 @@ fold(Client, Statement, Function, Acc, Options) ->
         {error, Failure} -> {error, Failure, Acc}
     end.
 
-send(Client, Statement, Options, Request) ->
+send(Client, Statement, Options, #{path := Path} = Request) ->
     case {millrace_options:argument(statement, text, Statement), millrace_options:check(sql, Options)} of
         {ok, ok} ->
             Text = unicode:characters_to_binary(Statement),
             Body = millrace_json:encode((maps:with([params], Options))#{sql => Text}),
             Headers = [{<<"Content-Type">>, <<"application/json">>}],
+            Query = << <<"&fresh=", (atom_to_binary(Fresh))/binary>> || #{fresh := Fresh} <- [Options] >>,
+            Post = Request#{method => <<"POST">>, path := <<Path/binary, Query/binary>>},
             %% A statement does not count against `pool_size', so it cannot block appends or its own function.
-            millrace_client:request(Client, Request#{method => <<"POST">>, headers => Headers, body => Body}, #{
+            millrace_client:request(Client, Post#{headers => Headers, body => Body}, #{
                 deadline => millrace:deadline(Client), kind => own,
                 timeout => maps:get(timeout, Options, ?TIMEOUT_MS)});
         {ok, Error} -> Error;

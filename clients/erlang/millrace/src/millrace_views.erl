@@ -3,11 +3,12 @@
 %% ```
 %% {ok, _} = millrace_views:ensure(here, {view, <<"spend">>},
 %%     #{sql => <<"SELECT user, sum(total) AS spent FROM orders GROUP BY user">>}),
-%% {ok, #{<<"spent">> := Spent}} = millrace_views:row(here, <<"spend">>, <<"ada">>, #{fresh => true}).
+%% {ok, #{<<"spent">> := Spent}} = millrace_views:row(here, <<"spend">>, <<"ada">>).
 %% '''
 -module(millrace_views).
 
--export([ensure/3, update/3, rebuild/3, status/2, list/2, pause/2, resume/2, resume/3, reset/2, delete/2]).
+-export([ensure/3, update/3, rebuild/3, rebuild/4, status/2, list/2]).
+-export([pause/2, resume/2, resume/3, reset/2, reset/3, delete/2]).
 -export([staleness/2, staleness/3, row/3, row/4, fold_rows/5, follow/5]).
 -export_type([resource/0, event/0]).
 
@@ -30,7 +31,14 @@ update(Client, Resource, Settings) -> call(Client, patch, Resource, [], Settings
 %% @doc Starts to compute a view again with a changed `sql', `tables', `join', `per', `refresh' or `start'. The status
 %% has `replacement' until readers switch to the new rows. An empty map cancels the replacement.
 -spec rebuild(term(), {view, binary()}, map()) -> result().
-rebuild(Client, View, Settings) -> call(Client, patch, View, <<"?rebuild=true">>, Settings).
+rebuild(Client, View, Settings) -> rebuild(Client, View, Settings, #{}).
+
+%% @doc Like {@link rebuild/3}. Without `force', a rebuild that would lose rows, or a column that a reader uses, returns
+%% the error `force_required'.
+-spec rebuild(term(), {view, binary()}, map(), #{force => boolean()}) -> result().
+rebuild(Client, View, Settings, Options) ->
+    Suffix = query([{<<"rebuild">>, <<"true">>} | flag(force, Options)]),
+    checked(force, Options, fun() -> call(Client, patch, View, Suffix, Settings) end).
 
 %% @doc Returns the settings and the status.
 -spec status(term(), resource()) -> result().
@@ -62,10 +70,16 @@ resume(Client, Resource, Options) ->
     Suffix = [<<":resume">>, query(flag(skip, Options))],
     checked(resume, Options, fun() -> call(Client, post, Resource, Suffix, none) end).
 
-%% @doc Discards the state and starts again. A query then appends its results a second time, and once more if the client
-%% has to repeat the request after a lost response.
+%% @doc Discards the state and starts again. If that would duplicate or lose results, the error is `force_required'.
 -spec reset(term(), resource()) -> result().
-reset(Client, Resource) -> call(Client, post, Resource, <<":reset">>, none).
+reset(Client, Resource) -> reset(Client, Resource, #{}).
+
+%% @doc Like {@link reset/2}. `force' accepts those consequences. A query then appends its results a second time, and
+%% once more if the client has to repeat the request after a lost response.
+-spec reset(term(), resource(), #{force => boolean()}) -> result().
+reset(Client, Resource, Options) ->
+    Suffix = [<<":reset">>, query(flag(force, Options))],
+    checked(force, Options, fun() -> call(Client, post, Resource, Suffix, none) end).
 
 %% @doc Deletes a query but not its output, or a view with its rows.
 -spec delete(term(), resource()) -> result().
@@ -76,25 +90,34 @@ delete(Client, Resource) -> call(Client, delete, Resource, [], none).
 -spec staleness(term(), binary()) -> {ok, current | {stale, binary()}} | {error, millrace:failure()}.
 staleness(Client, View) -> staleness(Client, View, #{}).
 
-%% @doc Like {@link staleness/2}. With `fresh', it waits like {@link row/4}, and the state is `<<"upstream">>' if a
+%% @doc Like {@link staleness/2}. With `fresh', it waits like {@link row/3}, and the state is `<<"upstream">>' if a
 %% query or view that feeds this one has stopped. Even without `fresh', that is the state if a source that feeds it has
 %% stopped, or if its input had been trimmed when it began.
 -spec staleness(term(), binary(), #{fresh => boolean()}) ->
     {ok, current | {stale, binary()}} | {error, millrace:failure()}.
 staleness(Client, View, Options) ->
-    Suffix = [<<"/rows">>, query([{<<"page_size">>, <<"1">>} | flag(fresh, Options)])],
-    case checked(row, Options, fun() -> call(Client, get, {view, View}, Suffix, none) end) of
+    Read = fun() ->
+        Query = [{<<"page_size">>, <<"1">>} | flag(fresh, maps:merge(#{fresh => false}, Options))],
+        call(Client, get, {view, View}, [<<"/rows">>, query(Query)], none)
+    end,
+    case checked(row, Options, Read) of
+        {error, #{code := view_stopped}} when map_get(fresh, Options) ->
+            case staleness(Client, View) of
+                {ok, current} -> {ok, {stale, <<"upstream">>}};
+                Result -> Result
+            end;
         {ok, #{<<"view_state">> := State}} -> {ok, {stale, State}};
         {ok, #{<<"warnings">> := [_ | _]}} -> {ok, {stale, <<"upstream">>}};
         {ok, #{<<"items">> := _}} -> {ok, current};
         Other -> failure(Other)
     end.
 
-%% @doc Returns one row, or the error `row_not_found'. `Key' is the `GROUP BY' value, or a list of several.
+%% @doc Returns one row, or the error `row_not_found'. `Key' is the `GROUP BY' value, or a list of several. The read
+%% waits until the view includes all earlier appends, and fails if the view cannot catch up.
 -spec row(term(), binary(), millrace_json:json()) -> result().
 row(Client, View, Key) -> row(Client, View, Key, #{}).
 
-%% @doc Like {@link row/3}. With `fresh', it first waits until the view includes all earlier appends.
+%% @doc Like {@link row/3}. With `fresh => false', it reads the last stored row at once.
 -spec row(term(), binary(), millrace_json:json(), #{fresh => boolean()}) -> result().
 row(Client, View, Key, Options) ->
     Text = case Key of
@@ -104,7 +127,8 @@ row(Client, View, Key, Options) ->
     Suffix = [<<"/rows/">>, uri_string:quote(Text), query(flag(fresh, Options))],
     checked(row, Options, fun() -> call(Client, get, {view, View}, Suffix, none) end).
 
-%% @doc Calls `Function' for each row, in the order of the keys. Each page shows the view at one moment.
+%% @doc Calls `Function' for each row, in the order of the keys. Each page shows the view at one moment. `fresh' is
+%% as in {@link row/4}.
 -spec fold_rows(
     term(), binary(), fun((binary(), map(), Acc) -> {ok | stop, Acc}), Acc, #{fresh => boolean(), page => pos_integer()}
 ) -> {ok, Acc} | {error, millrace:failure(), Acc}.
@@ -152,7 +176,7 @@ copy(Client, View, Function, Acc, Options) ->
         #{cursor := Cursor} when Cursor =/= none ->
             changes(Client, View, Function, Acc, maps:with([cursor, page], Options));
         _ ->
-            case snapshot(Client, View, Function, Acc, Options) of
+            case snapshot(Client, View, Function, Acc, Options#{fresh => false}) of
                 {ok, Result, Cursor} ->
                     changes(Client, View, Function, Result, (maps:with([page], Options))#{cursor => Cursor});
                 {stop, Result} -> {ok, Result, none};
@@ -223,7 +247,7 @@ collection(stream) -> <<"/v1/streams">>;
 collection(query) -> <<"/v1/queries">>;
 collection(view) -> <<"/v1/views">>.
 
-flag(Name, Options) -> [{atom_to_binary(Name), <<"true">>} || #{Name := true} <- [Options]].
+flag(Name, Options) -> [{atom_to_binary(Name), atom_to_binary(Value)} || #{Name := Value} <- [Options], is_boolean(Value)].
 
 query([]) -> [];
 query(Pairs) -> [$?, uri_string:compose_query(Pairs)].

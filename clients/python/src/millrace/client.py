@@ -139,8 +139,8 @@ class AsyncClient:
         """Appends one record and returns when it is durable.
 
         `value` is a JSON-serializable object or `bytes`. The server deduplicates the client's automatic retries, so the
-        record is stored once. Pass an `idempotency_key` to also deduplicate your own repeated calls for ten minutes.
-        For thousands of records per second, use `new_producer`.
+        record is stored once. Pass an `idempotency_key` to also deduplicate your own repeated calls, for at least
+        ten minutes and up to a day. For thousands of records per second, use `new_producer`.
 
         Args:
             close: Whether to close the stream atomically with this append.
@@ -286,22 +286,28 @@ class AsyncClient:
 
     # SQL
 
-    async def sql(self, statement: str, params: Parameters | None = None, *, timeout: float = 60) -> SQLResult:
+    async def sql(
+        self, statement: str, params: Parameters | None = None, *, timeout: float = 60, fresh: bool | None = None
+    ) -> SQLResult:
         """Runs a `SELECT` and returns its result. For more than 10,000 rows or 32 MiB, use `stream_sql`.
 
         Args:
             params: The values of named parameters (`:name`) as a dict, or of positional ones (`?`) as a list.
             timeout: How long each attempt waits for data, in seconds. Replaces the client's `timeout`.
+            fresh: Applies to the views and tables in the statement, as in `get_row`.
         """
-        return await Statement(self._transport, statement, params, timeout, self._dumps).result()
+        return await Statement(self._transport, statement, params, timeout, self._dumps, fresh).result()
 
-    def stream_sql(self, statement: str, params: Parameters | None = None, *, timeout: float = 60) -> SQLRows:
+    def stream_sql(
+        self, statement: str, params: Parameters | None = None, *, timeout: float = 60, fresh: bool | None = None
+    ) -> SQLRows:
         """Like `sql`, but streams any number of rows: `async for row in client.stream_sql("SELECT …")`.
 
         If the statement fails midway, the iteration raises its error. If the connection breaks, the iteration raises
         `IncompleteResult`, because a retry would repeat rows.
         """
-        return SQLRows(Statement(self._transport, statement, params, timeout, self._dumps), self._transport.loads)
+        encoded = Statement(self._transport, statement, params, timeout, self._dumps, fresh)
+        return SQLRows(encoded, self._transport.loads)
 
     # Sharing a stream among workers
 
@@ -382,9 +388,12 @@ class AsyncClient:
         """Continues a paused or failed query. `skip=True` drops the window, record or gap at which it failed."""
         return await self.call("POST", f"/v1/queries/{name(query)}:resume{'?skip=true' if skip else ''}", once=skip)
 
-    async def reset_query(self, query: str) -> dict[str, Any]:
-        """Discards the state and starts again, so the output stream receives the results a second time."""
-        return await self.call("POST", f"/v1/queries/{name(query)}:reset", once=True)
+    async def reset_query(self, query: str, *, force: bool = False) -> dict[str, Any]:
+        """Discards the state and starts again.
+
+        If that would duplicate or lose results, the call fails with the code `force_required` unless `force=True`.
+        """
+        return await self.call("POST", f"/v1/queries/{name(query)}:reset{'?force=true' if force else ''}", once=True)
 
     async def delete_query(self, query: str) -> None:
         """Deletes a query and its state, but not its output."""
@@ -400,14 +409,18 @@ class AsyncClient:
         """
         return await self._put("views", view, {"sql": sql, **settings})
 
-    async def update_view(self, view: str, *, rebuild: bool = False, **settings: Any) -> dict[str, Any]:
+    async def update_view(
+        self, view: str, *, rebuild: bool = False, force: bool = False, **settings: Any
+    ) -> dict[str, Any]:
         """Changes `keep`, `dead_letter` or the interval of `refresh`, and keeps the rows. None restores a default.
 
         With `rebuild=True`, it also changes `sql`, `tables`, `join`, `per` or `start`, and adds or removes `refresh`.
         The call returns at once, and `get_view` has `replacement` until readers switch to the new rows. A rebuild
-        without settings cancels that.
+        without settings cancels that. A rebuild that would lose rows, or a column that a reader uses, fails with the
+        code `force_required` unless `force=True`.
         """
-        return await self.call("PATCH", f"/v1/views/{name(view)}{'?rebuild=true' if rebuild else ''}", settings)
+        query = "&".join(f"{flag}=true" for flag, is_set in [("rebuild", rebuild), ("force", force)] if is_set)
+        return await self.call("PATCH", f"/v1/views/{name(view)}{'?' if query else ''}{query}", settings)
 
     async def get_view(self, view: str) -> dict[str, Any]:
         """Returns the settings and the status, such as `state`, `lag` and `last_error`."""
@@ -423,15 +436,18 @@ class AsyncClient:
         """Continues a paused or failed view. `skip=True` drops the record or gap at which it failed."""
         return await self.call("POST", f"/v1/views/{name(view)}:resume{'?skip=true' if skip else ''}", once=skip)
 
-    async def reset_view(self, view: str) -> dict[str, Any]:
-        """Discards the rows, and computes them again from the records that the input still has."""
-        return await self.call("POST", f"/v1/views/{name(view)}:reset")
+    async def reset_view(self, view: str, *, force: bool = False) -> dict[str, Any]:
+        """Discards the rows, and computes them again from the records that the input still has.
+
+        If that would lose rows, the call fails with the code `force_required` unless `force=True`.
+        """
+        return await self.call("POST", f"/v1/views/{name(view)}:reset{'?force=true' if force else ''}")
 
     async def delete_view(self, view: str, *, force: bool = False) -> None:
         """Deletes a view with its rows and changes. Pass `force=True` if its stream of changes is still in use."""
         await self._delete(f"/v1/views/{name(view)}{'?force=true' if force else ''}")
 
-    async def get_row(self, view: str, key: Any, *, fresh: bool = False) -> dict[str, Any] | None:
+    async def get_row(self, view: str, key: Any, *, fresh: bool | None = None) -> dict[str, Any] | None:
         """Returns one row of a view or table, or None if there is no such row.
 
         Like `rows`, this method logs a warning if it returns rows of a view that is not running, or whose
@@ -439,13 +455,14 @@ class AsyncClient:
 
         Args:
             key: The `key` of a row, its `GROUP BY` value, or a tuple of several. Without `GROUP BY`, pass `()`.
-            fresh: Whether to wait until the view includes all earlier appends. Warns if an upstream query is stopped.
+            fresh: By default, the read waits until the view includes all earlier appends, and fails if the view cannot
+                catch up. False reads the last stored rows at once.
         """
         if not (isinstance(key, str) and key):
             key = json.dumps(key, ensure_ascii=False, separators=(",", ":"))
+        query = "" if fresh is None else f"?fresh={'true' if fresh else 'false'}"
         try:
-            response = await self._transport.call(
-                "GET", f"/v1/views/{name(view)}/rows/{name(key)}{'?fresh=true' if fresh else ''}")
+            response = await self._transport.call("GET", f"/v1/views/{name(view)}/rows/{name(key)}{query}")
         except NotFound as problem:
             if problem.code != "row_not_found":
                 raise
@@ -457,7 +474,7 @@ class AsyncClient:
         return row
 
     async def rows(
-        self, view: str, *, fresh: bool = False, page: int = 1000, where: str | None = None,
+        self, view: str, *, fresh: bool | None = None, page: int = 1000, where: str | None = None,
         select: str | None = None, params: Mapping[str, Any] | None = None,
     ) -> AsyncIterator[views.Row]:
         """Lists the rows in the order of their keys: `async for key, value in client.rows("spend")`.
@@ -466,6 +483,7 @@ class AsyncClient:
         `stream_sql`.
 
         Args:
+            fresh: As in `get_row`.
             where: A SQL condition, such as `total > :limit`.
             select: SQL expressions, whose results replace each row.
             params: The values for `:name` in `where` and `select`.

@@ -56,7 +56,8 @@ class Statement:
     """A statement and its parameters, checked and encoded."""
 
     def __init__(
-        self, transport: Transport, text: str, params: Parameters | None, timeout: float, dumps: Dumps | None
+        self, transport: Transport, text: str, params: Parameters | None, timeout: float, dumps: Dumps | None,
+        fresh: bool | None,
     ) -> None:
         if not isinstance(text, str):
             raise TypeError(f"statement must be a str, not {type(text).__name__}")
@@ -69,10 +70,11 @@ class Statement:
         elif params is not None:
             raise TypeError(f"params must be a dict (for :name) or a list (for ?), not {type(params).__name__}")
         self._transport, self._body, self._timeout = transport, _json(document, dumps), timeout
+        self._options = "" if fresh is None else f"&fresh={'true' if fresh else 'false'}"
 
     async def send(self, *, is_streamed: bool) -> Response:
         return await self._transport.call(
-            "POST", f"/v1/sql?format={'events' if is_streamed else 'json'}", body=self._body,
+            "POST", f"/v1/sql?format={'events' if is_streamed else 'json'}{self._options}", body=self._body,
             headers={"Content-Type": "application/json"}, timeout=self._timeout, is_streamed=is_streamed)
 
     async def result(self) -> SQLResult:

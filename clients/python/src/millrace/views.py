@@ -77,13 +77,14 @@ class StaleViews:
             self._states[view] = state
             logger.warning("the view %s has the state %s, so its rows may be stale", view, state)
 
-    def report_upstream(self, view: str, warnings: list[str], *, fresh: bool) -> None:
+    def report_upstream(self, view: str, warnings: list[str], *, fresh: bool | None) -> None:
         """Logs the warnings of a read, unless the previous one had the same. Fresh reads can have additional ones."""
-        if self._upstream_warnings.pop((view, fresh), []) != warnings:
+        kind = (view, fresh is not False)
+        if self._upstream_warnings.pop(kind, []) != warnings:
             for warning in warnings:
                 logger.warning("%s", warning)
         if warnings:
-            self._upstream_warnings[view, fresh] = warnings
+            self._upstream_warnings[kind] = warnings
 
 
 def filter_query(
@@ -98,10 +99,10 @@ def filter_query(
 
 
 async def pages(
-    transport: Transport, path: str, *, page: int, fresh: bool, row_filter: Mapping[str, str] | None = None
+    transport: Transport, path: str, *, page: int, fresh: bool | None, row_filter: Mapping[str, str] | None = None
 ) -> AsyncIterator[dict[str, Any]]:
     common: dict[str, Any] = {"page_size": page, **(row_filter or {})}
-    query = {**common, **({"fresh": "true"} if fresh else {})}
+    query = common if fresh is None else {**common, "fresh": "true" if fresh else "false"}
     while True:
         response = await transport.call("GET", f"{path}/rows?{urllib.parse.urlencode(query)}")
         document = transport.loads(response.body)
