@@ -109,7 +109,16 @@ def feed(server, generator, path, inputs, shards, lateness):
     return catch_up()
 
 
-def dead_letter_ids(server, stream, status):
+def dead_letter_settings(generator, name):
+    """Half of the queries rely on the stream that the server creates for their first rejected record."""
+    return generator.choice([{}, {"dead_letter": {"stream": f"{name}.dead"}}])
+
+
+def dead_letter_ids(server, path, status):
+    if status["records_rejected"] == "0":
+        return set()
+    settings = wait_for(server, path, lambda document: {"dead_letter", "rejected_stream"} & document.keys())
+    stream = settings.get("rejected_stream") or settings["dead_letter"]["stream"]
     ids = [record["value"]["id"] for record in wait_for_records(server, stream, int(status["records_rejected"]))]
     assert len(ids) == len(set(ids)) == int(status["records_rejected"])
     return set(ids)
@@ -147,32 +156,45 @@ def test_a_view_equals_its_statement_over_the_accepted_records(server, name, rou
             if view in replicas:
                 replicas[view].follow_until(found)
             status = wait_for(server, f"/v1/views/{view}", lambda status: status["records_in"] == str(len(records)))
-            rejected = dead_letter_ids(server, f"{view}.dead", status)
+            rejected = dead_letter_ids(server, f"/v1/views/{view}", status)
             assert sorted([*rejected, *(record["id"] for record in accepted)]) == list(range(len(records)))
             assert server.request("DELETE", f"/v1/views/{view}").status == 204
 
 
 def fixed_windows(records, size, every):
-    windows = collections.defaultdict(list)
+    """Returns the windows, and the IDs of the records that missed at least one of theirs."""
+    windows, missed = collections.defaultdict(list), set()
     for record in records:
         for start in range(record["ts"] // every * every, record["ts"] - size, -every):
             if start + size > record["watermark"]:
                 windows[start].append(record)
-    return windows.items()
+            else:
+                missed.add(record["id"])
+    return windows.items(), missed
 
 
 def sessions(records, gap):
-    """A record merges the open sessions that it overlaps. It is late if the result would already have closed."""
-    found = []
+    """A record merges the open sessions that it overlaps. It is late if the result would already have closed.
+
+    Returns the sessions, the IDs of the records that are late or overlap a closed session, and the IDs of those that
+    the server can suspect of that, because it forgets closed sessions.
+    """
+    found, missed, suspected = [], set(), set()
     for record in records:
         time, watermark = record["ts"], record["watermark"]
-        overlapping = [
+        near = [
             session for session in found if session[0].get("a") == record.get("a")
-            and session[0]["ts"] < time + gap and session[-1]["ts"] + gap > max(time, watermark)]
+            and session[0]["ts"] < time + gap and session[-1]["ts"] + gap > time]
+        overlapping = [session for session in near if session[-1]["ts"] + gap > watermark]
+        if overlapping != near or not overlapping and time + gap <= watermark:
+            missed.add(record["id"])
+        is_covered = any(first["ts"] <= time and first["id"] not in suspected for first, *_ in overlapping)
+        if time < watermark and not is_covered:
+            suspected.add(record["id"])
         if overlapping or time + gap > watermark:
             found = [session for session in found if session not in overlapping]
             found.append(sorted(itertools.chain([record], *overlapping), key=lambda member: member["ts"]))
-    return [(session[0]["ts"], session) for session in found]
+    return [(session[0]["ts"], session) for session in found], missed, suspected
 
 
 @pytest.mark.parametrize("stores", ["panes", "records"])
@@ -192,13 +214,17 @@ def test_windows_equal_an_independent_slicing_of_the_accepted_records(server, na
     columns = [":start"] if stores == "panes" else [":start", f'(SELECT max(id) FROM "{source}")']
     sql = make_statement(generator, source, columns, generator.choice(CONDITIONS))
     fields = {"window": window, "time": "ts", "lateness": f"{lateness}ms", "idle": None}
-    create(server, "queries", name, sql, **fields, into=f"{name}.out", dead_letter={"stream": f"{name}.dead"})
+    create(server, "queries", name, sql, **fields, into=f"{name}.out", **dead_letter_settings(generator, name))
     status = feed(server, generator, f"/v1/queries/{name}", {source: records}, shards, lateness)
-    rejected = dead_letter_ids(server, f"{name}.dead", status)
+    rejected = dead_letter_ids(server, f"/v1/queries/{name}", status)
     assert untimed <= rejected and len(rejected - untimed) == int(status["records_late"])
     timed = [record for record in records if "ts" in record]
-    windows = sessions(timed, size) if kind == "session" else fixed_windows(timed, size, every)
-    assert rejected == set(range(len(records))) - {record["id"] for _, members in windows for record in members}
+    if kind == "session":
+        windows, missed, suspected = sessions(timed, size)
+        assert missed <= rejected - untimed <= suspected
+    else:
+        windows, missed = fixed_windows(timed, size, every)
+        assert rejected - untimed == missed
 
     expected = collections.Counter()
     for start, members in windows:
@@ -227,17 +253,17 @@ def test_an_interval_join_equals_a_range_join_of_the_accepted_records(server, na
     create(
         server, "queries", name, template.format(left=left, right=right, near="1"), time="ts", lateness="500ms",
         idle=None, join={right: {"before": f"{before}ms", "after": f"{after}ms"}}, into=f"{name}.out",
-        dead_letter={"stream": f"{name}.dead"})
+        **dead_letter_settings(generator, name))
     status = feed(server, generator, f"/v1/queries/{name}", inputs, shards, lateness=500)
-    rejected = dead_letter_ids(server, f"{name}.dead", status)
+    rejected = dead_letter_ids(server, f"/v1/queries/{name}", status)
+    # The earliest interval that can contain a joined record ends at that record's time.
     assert rejected == {
-        record["id"] for stream, reach in [(left, after), (right, before + after)] for record in inputs[stream]
+        record["id"] for stream, reach in [(left, after), (right, 0)] for record in inputs[stream]
         if record["ts"] + reach < record["watermark"]}
     # A joined record counts for the intervals that were still open when it arrived.
     near = f"r.ts BETWEEN l.ts - {before} AND l.ts + {after} AND l.ts + {after} >= r.watermark"
-    expected = evaluate(
-        template.format(left=left, right=right, near=near),
-        {stream: [record for record in records if record["id"] not in rejected] for stream, records in inputs.items()})
+    accepted = [record for record in inputs[left] if record["id"] not in rejected]
+    expected = evaluate(template.format(left=left, right=right, near=near), {**inputs, left: accepted})
     output = wait_for_records(server, f"{name}.out", expected.total())
     assert as_tuples(record["value"] for record in output) == expected
     assert server.request("DELETE", f"/v1/queries/{name}").status == 204

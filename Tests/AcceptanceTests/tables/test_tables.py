@@ -183,7 +183,8 @@ def test_retention_waits_for_a_table_that_cannot_store_its_rows(fresh):
     assert server.request("POST", "/v1/streams/t:trim", {"before": "tail"}).status == 503
     assert server.request("POST", "/v1/streams/t/shards/0:trim", {"before": "100"}).status == 200
     refusal = server.request("POST", "/v1/sql", "SELECT count(*) FROM t")
-    assert refusal.status == 503 and "fresh=false" in refusal.json["detail"], refusal
+    # The status depends on whether the table is waiting for its next attempt or making one.
+    assert refusal.status in (409, 503) and "fresh=false" in refusal.json["detail"], refusal
     [[count]] = server.request("POST", "/v1/sql?fresh=false", "SELECT count(*) FROM t").json["rows"]
     assert 500 <= count < 3000
     assert server.stop() == 0
