@@ -155,7 +155,7 @@ def test_gzip_is_inflated_and_its_limit_holds_for_the_inflated_size(server, stre
     packed = gzip.compress(b'{"a":1}\n' * 100)
     headers = {"Content-Type": "application/x-ndjson", "Content-Encoding": "gzip"}
     assert server.append(stream, packed, headers, raw=True).json["appended"] == 100
-    bomb = gzip.compress(b"1\n" * (9 << 20))
+    bomb = gzip.compress(b"1\n" * (13 << 20))
     problem(server.append(stream, bomb, headers, raw=True), 413, "body_too_large")
     problem(server.append(stream, packed[:-9], headers, raw=True), 400, "bad_encoding")
     headers["Content-Encoding"] = "br"
@@ -204,7 +204,7 @@ def test_limits_are_named(server, stream):
     problem(
         server.append(stream, b"1\n" * 500_001, {"Content-Type": "application/x-ndjson"}, raw=True),
         413, "batch_too_large")
-    answer = server.append(stream, b'"' + b"x" * (17 << 20) + b'"', raw=True)
+    answer = server.append(stream, b'"' + b"x" * (26 << 20) + b'"', raw=True)
     problem(answer, 413, "body_too_large")
     assert server.read(stream).json["records"] == []
 

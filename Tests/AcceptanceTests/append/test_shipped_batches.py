@@ -183,7 +183,7 @@ def test_a_request_whose_dead_letters_fail_is_not_acknowledged_and_a_retry_compl
 def test_concurrent_compressed_backlogs_use_bounded_memory(fresh):
     server = fresh().start()
     server.create("logs")
-    before, bomb = server.resident_bytes, zstandard.compress(b" " * (17 << 20))
+    before, bomb = server.resident_bytes, zstandard.compress(b" " * (26 << 20))
     with concurrent.futures.ThreadPoolExecutor(40) as pool:
         statuses = pool.map(
             lambda _: post(server, "logs", "", bomb, {**NDJSON, "Content-Encoding": "zstd"}).status, range(40))

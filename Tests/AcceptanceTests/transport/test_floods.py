@@ -322,10 +322,10 @@ def test_a_body_that_does_not_come_is_given_up(watched):
 
 def test_a_body_over_the_limit_is_refused_by_its_length_and_by_its_bytes(watched):
     with HTTP2Peer(watched.port) as peer:
-        peer.request(1, "/v1/streams/calm/records", "POST", end=False, more=[("content-length", "17000000")])
+        peer.request(1, "/v1/streams/calm/records", "POST", end=False, more=[("content-length", "27000000")])
         assert json.loads(peer.until(DATA, 1)[3])["code"] == "body_too_large"
     client = Client(watched.port)
-    stream = client.post("/v1/streams/calm/records", [b"a" * 100_000] * 170)
+    stream = client.post("/v1/streams/calm/records", [b"a" * 100_000] * 270)
     assert client.status(stream) == 413
     client.close()
 

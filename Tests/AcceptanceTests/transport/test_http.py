@@ -43,13 +43,13 @@ def test_curl_uploads_from_a_pipe(server, stream, flag):
 @pytest.mark.parametrize("flag", ["--http1.1", "--http2-prior-knowledge"])
 def test_curl_shows_why_its_body_is_too_large(server, stream, flag):
     said = curl(flag, "-H", "Content-Type: application/json", "--data-binary", "@-",
-                f"{server.url}/v1/streams/{stream}/records", stdin=b'"' + b"a" * (17 << 20) + b'"')
+                f"{server.url}/v1/streams/{stream}/records", stdin=b'"' + b"a" * (26 << 20) + b'"')
     assert json.loads(said)["code"] == "body_too_large"
 
 
 def test_http2_drops_the_rest_of_a_refused_body_for_a_while(server, stream):
     with HTTP2Peer(server.port, timeout=15) as peer:
-        peer.request(1, f"/v1/streams/{stream}/records", "POST", end=False, more=[("content-length", "17000000")])
+        peer.request(1, f"/v1/streams/{stream}/records", "POST", end=False, more=[("content-length", "27000000")])
         assert json.loads(peer.until(DATA, 1)[3])["code"] == "body_too_large"
         kind, _, _, code = peer.until(RST_STREAM, 1)
         assert int.from_bytes(code, "big") == 0
@@ -156,7 +156,7 @@ def test_a_body_is_asked_for_when_the_client_waits_to_be(server, stream):
         peer.send(head + b"Expect: 100-continue\r\nContent-Length: 2\r\n\r\n[]")
         assert peer.answer().status == 200
         # Too large: refused instead of asked for.
-        peer.send(head + b"Expect: 100-continue\r\nContent-Length: 17000000\r\n\r\n")
+        peer.send(head + b"Expect: 100-continue\r\nContent-Length: 27000000\r\n\r\n")
         peer.answer().is_problem(413, "body_too_large")
 
 

@@ -104,11 +104,11 @@ OTHERS = {
     "a header of 40 KB that never ends": (get(HOST)[:-2] + b"X: " + b"a" * 40_000, 431, "headers_too_large"),
     "200 headers": (get(HOST + b"X: a\r\n" * 200), 431, "headers_too_large"),
     "trailers of 40 KB": (chunked(b"0\r\n" + b"X: " + b"a" * 40_000), 431, "headers_too_large"),
-    "a body of 17 MB by its length": (post("Content-Length: 17000000"), 413, "body_too_large"),
+    "a body of 27 MB by its length": (post("Content-Length: 27000000"), 413, "body_too_large"),
     "a length of 10^17": (post("Content-Length: 100000000000000000"), 413, "body_too_large"),
-    "a chunk of 17 MB": (chunked(b"1036640\r\n"), 413, "body_too_large"),
-    "chunks of 17 MB together": (
-        chunked((b"100000\r\n" + b"a" * 0x100000 + b"\r\n") * 16 + b"1\r\na"), 413, "body_too_large"),
+    "a chunk of 27 MB": (chunked(b"19bfcc0\r\n"), 413, "body_too_large"),
+    "chunks of 27 MB together": (
+        chunked((b"100000\r\n" + b"a" * 0x100000 + b"\r\n") * 25 + b"1\r\na"), 413, "body_too_large"),
 }
 CASES = {**{name: (sent, 400, "malformed_request") for name, sent in MALFORMED.items()}, **OTHERS}
 
