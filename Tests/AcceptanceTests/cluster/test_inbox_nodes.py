@@ -1,9 +1,13 @@
 """Every node of a cluster accepts an inbox's webhooks, and delivery IDs survive a failover."""
 
+import base64
 import json
+import random
 
 from asking import get, until
+from nodes import Node
 from support.inboxes import github_headers
+from support.server import PATIENCE
 
 
 def test_any_node_accepts_and_deduplicates(cluster):
@@ -46,6 +50,21 @@ def test_overlapping_arrays_on_different_nodes_store_each_event_once_and_in_orde
     cluster.wait_ready([nodes[0].start()], 60)
     records = sorted(get(nodes[1], "/v1/streams/batches/records")["records"], key=lambda record: record["key"])
     assert [record["value"]["id"] for record in records] == sorted(range(99), key=lambda number: number % 9)
+
+
+def test_an_event_above_max_payload_is_stored_once_in_parts(cluster):
+    nodes = cluster.nodes
+    assert nodes[0].call("PUT", "/v1/streams/large", {"shards": 3})[0] == 201
+    assert nodes[0].call("PUT", "/v1/inboxes/large", {"stream": "large", "scheme": "github", "secret": "s"})[0] == 201
+    body = json.dumps({"text": random.Random(1).randbytes(12 << 20).hex()})
+    for index, node in enumerate(nodes):
+        status, response = node.call("POST", "/hooks/large", body, github_headers("s", body, "once"), timeout=PATIENCE)
+        assert (status, json.loads(response).get("duplicate")) == (200, index > 0), response
+    records = Node(nodes[1]).read_all("large")
+    assert [record["headers"]["part"] for record in records] == ["1/4", "2/4", "3/4", "4/4"]
+    assert len({(record["shard"], record["headers"]["delivery-id"]) for record in records}) == 1
+    assert {record["content_type"] for record in records} == {"application/octet-stream"}
+    assert b"".join(base64.b64decode(record["value_base64"]) for record in records) == body.encode()
 
 
 def test_a_backlog_without_delivery_ids_keeps_its_order_on_any_node(cluster):

@@ -58,8 +58,6 @@ def test_an_invalid_line_is_stored_as_bytes_beside_the_others(server, name):
 def test_bodies_that_are_not_valid_lines(server, name):
     inbox = Inbox(server, name, "url", split="")
     assert inbox.post(b"\n \n", NDJSON).json["code"] == "empty_body"
-    problem = inbox.post(lines_of([1, "x" * (1 << 20)]), NDJSON).json
-    assert (problem["code"], problem["record"]) == ("record_too_large", 1)
     assert inbox.records() == []
     for body, headers in [(b"[1,\n2]", NDJSON), (b'3\n{"a":\r"\\ud83d"}', NDJSON),
                           (b'{"n":1}\nplain text', {"Content-Type": "text/plain"})]:
@@ -80,6 +78,12 @@ def test_every_line_needs_a_token_that_is_in_the_body(server, name):
     assert [record["value"] for record in inbox.records()] == [{"n": 1}] * 2
 
 
+def test_a_line_can_exceed_the_record_limit(server, name):
+    inbox, values = Inbox(server, name, "url", split=""), [1, "x" * (1 << 20)]
+    assert inbox.post(lines_of(values), NDJSON).status == 200
+    assert [record["value"] for record in inbox.records()] == values
+
+
 def test_a_compressed_backlog_is_stored_in_order_and_has_a_limit(server, name):
     inbox = Inbox(server, name, "url", shards=2, split="", key_pointer="/key")
     body = lines_of({"n": n, "key": n % 3, "text": "x" * 220} for n in range(20_000))
@@ -87,7 +91,7 @@ def test_a_compressed_backlog_is_stored_in_order_and_has_a_limit(server, name):
     assert response["appended"] == sum(int(part["end"]) - int(part["start"]) for part in response["ranges"]) == 20_000
     values = sorted((record["value"] for record in inbox.records()), key=lambda value: value["key"])
     assert [value["n"] for value in values] == sorted(range(20_000), key=lambda n: n % 3)
-    assert inbox.post(gzip.compress(body * 4, 1), NDJSON | GZIP).json["code"] == "body_too_large"
+    assert inbox.post(gzip.compress(body * 6, 1), NDJSON | GZIP).json["code"] == "body_too_large"
     assert server.request("PATCH", inbox.path, {"limits": {"body_bytes": "1KiB"}}).status == 200
     assert inbox.post(gzip.compress(body[:2000]), NDJSON | GZIP).json["code"] == "body_too_large"
 

@@ -141,7 +141,7 @@ def test_split_keeps_the_envelope_and_numbers_a_request_id(server, name):
     body = {"type": "outer", "items": [1, 1, {"type": "inner"}]}
     assert [inbox.post(body, {"Idempotency-Key": "k"}).json["duplicate"] for _ in range(2)] == [False, True]
     assert inbox.post({"type": "ping"}).status == 200
-    for excessive in {"items": [0] * 500_001}, {"items": [0] * 300, "padding": "x" * 500_000}:
+    for excessive in {"items": [0] * 500_001}, {"items": [0] * 450, "padding": "x" * 500_000}:
         assert inbox.post(excessive).status == 413
     records = inbox.records()
     assert [record["value"] for record in records] == [*body["items"], {"type": "ping"}]

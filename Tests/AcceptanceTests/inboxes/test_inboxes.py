@@ -208,8 +208,9 @@ def test_unpaired_surrogates_are_replaced_and_counted(server, name):
 
 def test_errors_name_the_next_step(server, name):
     inbox = Inbox(server, name, "url")
+    assert server.request("PATCH", inbox.path, {"limits": {"body_bytes": "1MiB"}}).status == 200
     detail = inbox.post(json.dumps("x" * (1 << 20))).json["detail"]
-    assert "--record-bytes-max" in detail and "limits.body_bytes" not in detail
+    assert "limits.body_bytes" in detail and "-bytes-max" not in detail
     assert "Configure the sender" in inbox.post("").json["detail"]
     assert "secrets:rotate" in server.request("PATCH", inbox.path, {"secret": "s" * 24}).json["detail"]
 
