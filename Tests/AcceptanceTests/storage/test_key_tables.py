@@ -78,8 +78,11 @@ def test_keys_match_a_model(fresh, tmp_path, shards):
         send_requests()
         restart(server, "--loops", str(loops), kill=kill)
     send_requests()
-    with open(clock, "r+b") as file:
+    with open(clock, "r+b", buffering=0) as file:
         file.write(struct.pack("q", 700))
+        send_requests()
+        file.seek(0)
+        file.write(struct.pack("q", 86_400 + 1400))
     model.clear()
     send_requests()
     restart(server)
