@@ -63,6 +63,10 @@ TEA = column("tea", "cup")
     ("a.csv", "Title\rid,x\r0,tea\r1,cup", ["--skip", 1], TEA),
     ("a.tsv", "sep=\t\nid\tx\r\r\n0\ttea\r\r\n1\tcup\r\r\n", [], TEA),
     ("a.csv", "0;1,5\n1;2,5\n", ["--header", "id,x", "--decimal-comma"], column(1.5, 2.5)),
+    ("a.csv", "1,2\n3,4\n", ["--skip", 1, "--header", "1,2"], [{"1": 3, "2": 4}]),
+    ("a.csv", table('"5"', '""', '"true"', "'=A1"), [], column("5", "", "true", "=A1")),
+    ("a.csv", '"id","x"\n0,"5"\n1,""\n', [], column(5, None)),
+    ("a.csv", table("true", "false"), ["--text", "x"], column("true", "false")),
     ("a.csv", "x\n1,5\n2,5\n", ["--decimal-comma"], [{"x": 1.5}, {"x": 2.5}]),
     ("a.csv", "a,b\nname,x\ncity,y\n", [], [{"a": "name", "b": "x"}, {"a": "city", "b": "y"}]),
     ("a.csv", "A b, C\nD, E\nF, G\n", [], [{"A b": "D", "C": "E"}, {"A b": "F", "C": "G"}]),
@@ -103,11 +107,6 @@ def test_ordinary_files_produce_no_warning(cli, server, stream, name, content, f
     ("a.tsv", table('"Best" tea', '"open', separator="\t"), [], "quote", column('"Best" tea', '"open')),
     ("a.csv", table('"A', "b", 'c 5"'), [], "look like separate rows", None),
     ("a.csv", 'id;a;b;c\n0;1;"x;\ny;;";2\n', [], "separate rows", [{"id": 0, "a": 1, "b": "x;\ny;;", "c": 2}]),
-    ("a.csv", "1,tea,12.5\n2,cup,3\n", [], "--header", None),
-    ("a.csv", "1,tea,12.5\n", [], "--header", None),
-    ("a.csv", "2026-01-05,tea\n2026-01-06,cup\n", [], "--header", None),
-    ("a.csv", "ada,a@example.org\nbo,b@example.org\n", [], "--header", None),
-    ("a.csv", "ada,Rome\nbo,Rome\n", [], "--header", None),
     ("a.csv", "item,weight\nname,kg\ntea,1\ncup,2\n", [], "two-row header", None),
     ("a.csv", "Customers,Europe\nName,City\nAda,Rome\nBo,Oslo\n", [], "like a title", None),
     ("a.csv", "Customers\nname\nAda\nBo\n", [], "--skip 1", None),
@@ -146,6 +145,12 @@ def test_ambiguous_files_produce_a_warning(cli, server, stream, name, content, f
 @pytest.mark.parametrize(("name", "content", "message"), [
     ("a.csv", "Sales\nJanuary\n\n" + table("tea", "cup"), "--skip 3"),
     ("a.csv", "Sales, 2026\nid;x;y\n1;2;3\n4;5;6\n", "--skip 1"),
+    ("a.csv", "1,tea,12.5\n2,cup,3\n", "--header"),
+    ("a.csv", "1,tea,12.5\n", "--header"),
+    ("a.csv", "2026-01-05,tea\n2026-01-06,cup\n", "--header"),
+    ("a.csv", "ada,a@example.org\nbo,b@example.org\n", "--header"),
+    ("a.csv", "ada,Rome\nbo,Rome\n", "--header"),
+    ("a.csv", "ada,N/A\nbob,3\ncy,4\n", "looks like data"),
     ("a.csv", '"id,x\n1,2\n', "no closing quote"),
     ("a.csv", '{"a":1,"b":2}\n', "looks like JSON"),
     ("a.csv", "<!DOCTYPE html>\n<p>Sign in</p>\n", "HTML"),
@@ -156,6 +161,15 @@ def test_ambiguous_files_produce_a_warning(cli, server, stream, name, content, f
 def test_unreadable_files_append_nothing(cli, server, stream, name, content, message):
     assert message in append_file(cli, stream, name, content, code=65).error
     assert values(server, stream) == []
+
+
+def test_a_command_continues_after_the_header_of_a_later_file_is_added(cli, server, stream):
+    (cli.home / "1.csv").write_text(table("tea", "cup"))
+    (cli.home / "2.csv").write_text("0,pot\n1,jug\n")
+    assert "2.csv:1:" in cli.run("append", stream, "1.csv", "2.csv", code=65).error
+    (cli.home / "2.csv").write_text(table("pot", "jug"))
+    cli.run("append", stream, "1.csv", "2.csv")
+    assert values(server, stream) == TEA + column("pot", "jug")
 
 
 def test_a_column_type_that_differs_between_files_is_reported(cli, stream):
@@ -396,7 +410,6 @@ def test_random_exports_are_read_exactly_and_warn_only_if_ambiguous(cli, server,
 
 
 @pytest.mark.parametrize("name, content, flags, cause", [
-    ("a.csv", b"ada,N/A\nbob,3\ncy,4\n", [], "looks like data"),
     ("a.csv", b"a\n.5\n.25\n", [], "no digit before the decimal point"),
     ("a.log", "one\r\n".encode("utf-16") + b"four\r\n", ["--lines"], "looks like ASCII")])
 def test_ambiguous_input_is_named_in_a_warning(cli, stream, name, content, flags, cause):

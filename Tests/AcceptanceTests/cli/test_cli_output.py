@@ -9,7 +9,8 @@ import random
 import pytest
 
 from support.cli import Cli
-from support.server import Server, drawn_seed
+from support.consumers import status, subscribe
+from support.server import PATIENCE, Server, drawn_seed
 
 pytestmark = pytest.mark.single
 ENVELOPE = {"Content-Type": "application/vnd.millrace.records+json"}
@@ -83,11 +84,25 @@ def test_start_positions(server, cli, stream):
 
 def test_consume_prints_and_acknowledges(server, cli, stream):
     server.append_lines(stream, range(250))
-    first = cli.run("consume", stream, "--stream", stream, "--limit", 120, "--raw")
-    rest = cli.run("consume", stream, "--until-empty")
+    first = cli.run("consume", stream, "--stream", stream, "--limit", 120, "--raw", "--ack")
+    rest = cli.run("consume", stream, "--until-empty", "--ack")
     values = first.output.split() + [str(json.loads(line)["value"]) for line in rest.output.splitlines()]
     assert values == [str(n) for n in range(250)] and len(first.output.split()) == 120
     assert server.get(f"/v1/subscriptions/{stream}").json["status"]["backlog"]["records"] == "0"
+
+
+def test_consume_into_a_pipe_requires_ack_and_pulls_nothing_without_it(server, cli, stream):
+    server.append_lines(stream, range(3))
+    subscribe(server, stream, stream)
+    refused = cli.run("consume", stream, "--until-empty", code=64)
+    assert refused.output == "" and all(choice in refused.error for choice in ("--ack", "--exec", "millrace read"))
+    cli.run("consume", f"{stream}-new", "--stream", stream, "--until-empty", code=64)
+    assert server.get(f"/v1/subscriptions/{stream}-new").status == 404
+    with open(cli.home / "out", "wb") as file, cli.start("consume", stream, "--limit", 3, stdout=file) as process:
+        assert process.wait(PATIENCE) == 0
+    assert [json.loads(line)["value"] for line in (cli.home / "out").read_text().splitlines()] == [0, 1, 2]
+    counts = status(server, stream)["counts"]
+    assert (counts["acked"], counts["redeliveries"]) == ("3", "0")
 
 
 def test_consume_does_not_acknowledge_what_it_cannot_write(server, cli, stream):
@@ -100,7 +115,7 @@ def test_consume_does_not_acknowledge_what_it_cannot_write(server, cli, stream):
 @pytest.mark.parametrize(("arguments", "flag"), [
     (["read", "S", "-i"], "--ignore-case"),
     (["read", "S", "--cacert", "ca.pem"], "--cacert"),
-    (["consume", "S", "--stream", "S", "--until-empty", "--parallel", 2], "--parallel"),
+    (["consume", "S", "--stream", "S", "--until-empty", "--ack", "--parallel", 2], "--parallel"),
     (["consume", "S", "--stream", "S", "--until-empty", "--exec", "true", "--raw"], "--raw"),
 ])
 def test_a_flag_that_does_not_apply_gives_a_warning(cli, stream, arguments, flag):

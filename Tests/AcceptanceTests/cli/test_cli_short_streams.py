@@ -15,7 +15,7 @@ def test_readers_finish_at_a_closed_end(server, name, tmp_path):
     cli.run("streams", "close", name)
     assert cli.run("tail", name, "--values").output == "1\n2\n"
     assert cli.run("streams", "last", name, "k", "--values").output == "2\n"
-    for subscription, flags in ((f"{name}.a", ["--values"]), (f"{name}.b", ["--exec", "cat; echo"])):
+    for subscription, flags in ((f"{name}.a", ["--values", "--ack"]), (f"{name}.b", ["--exec", "cat; echo"])):
         fields = {"stream": name, "start": "earliest"}
         assert server.request("PUT", f"/v1/subscriptions/{subscription}", fields).status == 201
         assert cli.run("consume", subscription, *flags).output == "1\n2\n"
