@@ -5,6 +5,8 @@ import json
 import pathlib
 import random
 
+import pytest
+
 from support.backups import take as take_backup
 from support.bucket_restore import (
     TIERED,
@@ -159,11 +161,12 @@ def test_views_are_rebuilt_and_queries_and_connectors_wait_for_a_reset(bucket: B
         server.request("POST", "/v1/queries/copy:resume")
         until(lambda: {("query_failed", "copy"), ("query_failed", "of_local")} <= kinds(problems(server)))
         assert len(values(server, "out")) == 3
-        assert server.request("POST", "/v1/queries/copy:reset").status == 200
+        assert server.request("POST", "/v1/queries/copy:reset").json["code"] == "force_required"
+        assert server.request("POST", "/v1/queries/copy:reset?force=true").status == 200
         assert len(wait_for_records(server, "out", 6)) == 6
         assert ":reset" in server.request("POST", "/v1/connectors/numbers:resume").json["detail"]
         assert values(server, "numbers") == []
-        server.act("numbers", "reset")
+        server.act("numbers", "reset?force=true")
         server.act("numbers", "resume")
         assert len(wait_for_records(server, "numbers", 5)) == 5
 
@@ -274,7 +277,7 @@ def test_backups_during_eviction_are_complete(fresh: Fresh, bucket: Bucket, tmp_
     server.kill()
     for archive, end in ("backup.tar", count), ("later.tar", count + 2):
         server = fresh(*flags(bucket))
-        assert "are in the bucket" in tool("restore", tmp_path / archive, "--data", data(server)).stdout
+        assert "are in the bucket" in tool("restore", tmp_path / archive, "--data", data(server), *bucket.flags).stdout
         earlier = set(bucket.names("/marker"))
         assert values(server.start(), "s") == list(range(end))
         lose(server, bucket)
@@ -307,8 +310,9 @@ def test_verify_and_inspect_cover_the_bucket(fresh: Fresh, bucket: Bucket) -> No
     assert tool("verify", data(server), *bucket.flags).returncode == 2
 
 
+@pytest.mark.parametrize("reads_bucket", [True, False])
 def test_a_backup_keeps_other_trimmed_records_after_an_erasure(
-        fresh: Fresh, bucket: Bucket, tmp_path: pathlib.Path) -> None:
+        fresh: Fresh, bucket: Bucket, tmp_path: pathlib.Path, reads_bucket: bool) -> None:
     server = cold_keys(fresh, bucket)
     take_backup(server, tmp_path / "backup.tar")
     assert server.request("POST", "/v1/streams/s/shards/0:trim", {"before": "2"}).status == 200
@@ -317,7 +321,9 @@ def test_a_backup_keeps_other_trimmed_records_after_an_erasure(
     server.kill()
     assert b"forgotten" not in b"".join(bucket.decompressed().values())
     restored = fresh(*flags(bucket))
-    assert tool("restore", tmp_path / "backup.tar", "--data", data(restored)).returncode == 0
+    done = tool("restore", tmp_path / "backup.tar", "--data", data(restored), *(
+        bucket.flags if reads_bucket else ["--force"]))
+    assert done.returncode == 0, done
     assert values(restored.start(), "s") == [{"k": "kept"}]
 
 

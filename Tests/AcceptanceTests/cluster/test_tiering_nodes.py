@@ -1,11 +1,13 @@
 """Tiered streams in a cluster: failover, a former owner's late upload, and pooled shards that are closed while idle."""
 
 import functools
+import pathlib
 import random
 import threading
 
 from asking import is_whole, until
 from pooled import SMALL_POOLS, log_bytes, metric, new_cluster, restart, send
+from restoring import command, start_nodes
 from support.buckets import Bucket, Call, Forward, Reply
 from support.server import LONG, PATIENCE, drawn_seed
 from support.tiered import TieredStream
@@ -53,6 +55,30 @@ def test_tiered_streams_agree_with_the_model_when_owners_pause_and_die(bucket: B
         stream.check()
         stream.send("DELETE", stream.path)
         until(lambda: not bucket.names(stream.prefix), "the objects are deleted")
+
+
+def test_a_restore_to_a_cluster_requires_the_records_in_the_bucket(bucket: Bucket, tmp_path: pathlib.Path) -> None:
+    archive = tmp_path / "backup.tar"
+    with new_cluster(*bucket.serve_flags()) as cluster:
+        [node] = cluster.start().nodes
+        stream = TieredStream(functools.partial(send, node), "s").fill(2)
+        assert command("backup", archive, "--url", node.url).returncode == 0
+    with new_cluster(*bucket.serve_flags(), "--rehearse") as cluster:
+        cluster.start_servers()
+        restore = "restore", archive, "--to", cluster.store, "--store-replicas", 1, "--scratch", tmp_path
+        name = bucket.names(stream.prefix)[0]
+        content = bucket.get(name)
+        bucket.delete(name)
+        for flags, cause in ([], "--tier-"), (bucket.flags, "lacks"):
+            refused = command(*restore, *flags)
+            assert refused.returncode == 1 and cause in refused.stderr and "--force" in refused.stderr, refused
+            assert not list(tmp_path.glob("millrace-restore-*"))
+        bucket.put(name, content)
+        done = command(*restore, *bucket.flags)
+        assert done.returncode == 0, done
+        start_nodes(cluster)
+        stream.send = functools.partial(send, cluster["n1"])
+        stream.check()
 
 
 def test_idle_pooled_shards_are_uploaded_and_leave_nats(bucket: Bucket) -> None:

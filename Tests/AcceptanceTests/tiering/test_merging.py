@@ -102,7 +102,7 @@ def test_a_backup_survives_a_merge_of_its_objects_with_later_ones(fresh: Fresh, 
     [former] = store_ids(bucket)
 
     new = fresh(*fast_flags(bucket, tier_delete_after="0s"))
-    assert tool("restore", tmp_path / "backup.tar", "--data", data(new)).returncode == 0
+    assert tool("restore", tmp_path / "backup.tar", "--data", data(new), *bucket.flags).returncode == 0
     own: list[dict[str, object]] = [{"k": "own", "n": n} for n in range(2)]
     upload_singly(new.start(), own)
     assert values(new, "s") == RECORDS[:5] + own

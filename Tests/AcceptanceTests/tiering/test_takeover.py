@@ -39,8 +39,9 @@ def archive(tmp_path):
     return tmp_path / "backup.tar"
 
 
-def restored(archive, server):
-    assert tool("restore", archive, "--data", data(server)).returncode == 0
+def restored(archive, bucket, server):
+    done = tool("restore", archive, "--data", data(server), *bucket.flags)
+    assert done.returncode == 0, done
     return server.start()
 
 
@@ -123,7 +124,7 @@ def test_a_fenced_server_only_serves_reads_even_after_a_restart_without_the_buck
         contextlib.closing(Hook(old, "hook", lambda post: statuses[-1], retry=["200ms"] * 20 + ["1h"])) as hook,
     ):
         take_backup(old, archive)
-        new = restored(archive, fresh(*flags(bucket), "--rehearse"))
+        new = restored(archive, bucket, fresh(*flags(bucket), "--rehearse"))
         old.odd("numbers", "count", schedule="continuous", count=5)
         hook.append("waiting")
         hook.receiver.wait_posts(1)
@@ -171,7 +172,7 @@ def test_an_erasure_after_a_move_leaves_an_earlier_backup_readable(fresh, bucket
     assert b"forgotten" not in b"".join(bucket.decompressed("/shards/").values())
     moved.stop()
 
-    new = restored(archive, fresh(*flags(bucket, tier_delete_after="0s"), "--tier-take-over"))
+    new = restored(archive, bucket, fresh(*flags(bucket, tier_delete_after="0s"), "--tier-take-over"))
     assert values(new, "s") == [KEPT]
     wait_for_problem(moved.start_unready(), "bucket_fenced")
     assert not kinds(problems(new))
@@ -185,7 +186,7 @@ def test_later_uploads_are_listed_and_survive_until_they_are_discarded(fresh, bu
     upload(old, BOTH)
     old.stop()
     [former] = store_ids(bucket)
-    new = restored(archive, fresh(*flags(bucket, tier_delete_after="0s"), "--tier-take-over"))
+    new = restored(archive, bucket, fresh(*flags(bucket, tier_delete_after="0s"), "--tier-take-over"))
     assert f"--snapshot {former}" in wait_for_problem(new, "uploads_unrecovered")["next_step"]
     wait_done(new, erase(new, "s", "forgotten"))
     assert b"forgotten" not in b"".join(bucket.decompressed("/shards/").values())
@@ -218,7 +219,7 @@ def test_later_uploads_can_be_recovered_after_a_successor_has_deleted_their_snap
     until(lambda: not bucket.names(f"snapshots/{former}"), interval=0.2)
     successor.stop()
     earlier = set(bucket.names("snapshots/"))
-    new = restored(archive, fresh(*flags(bucket), "--tier-take-over"))
+    new = restored(archive, bucket, fresh(*flags(bucket), "--tier-take-over"))
     assert f"--snapshot {former}" in wait_for_problem(new, "uploads_unrecovered")["next_step"]
     # The successor has uploaded no records, but only its snapshot describes those of the former store.
     until(lambda: len(earlier.intersection(bucket.names("snapshots/"))) <= 1, interval=0.2)
@@ -267,7 +268,7 @@ def test_a_stream_that_was_tiered_after_the_backup_leaves_no_objects(fresh, buck
     wait_until_cold(old, "s")
     old.stop()
     [former] = store_ids(bucket)
-    new = restored(archive, fresh(*flags(bucket, tier_delete_after="0s"), "--tier-take-over"))
+    new = restored(archive, bucket, fresh(*flags(bucket, tier_delete_after="0s"), "--tier-take-over"))
     until(lambda: not bucket.names(f"snapshots/{former}"), "the uploads are found to be duplicates", interval=0.2)
     assert bucket.names("/shards/") and not kinds(problems(new))
     method, path, body = removal
@@ -284,7 +285,7 @@ def test_a_retention_that_was_extended_after_the_backup_is_kept(fresh, bucket, a
     take_backup(old, archive)
     change(old, retention={"age": "30d", "bytes": "1000000000"}, idle_ttl=None)
     lose(old, bucket)
-    new = restored(archive, fresh(*flags(bucket), "--tier-take-over"))
+    new = restored(archive, bucket, fresh(*flags(bucket), "--tier-take-over"))
     stream = new.get("/v1/streams/s").json
     assert stream["retention"] == {"age": "30d", "bytes": "2000000000"} and not stream.get("idle_ttl")
     change(new, retention={"age": "2h"})
@@ -301,7 +302,7 @@ def test_nothing_expires_while_the_former_retention_is_unreadable(fresh, bucket,
     [former] = store_ids(bucket)
     bucket.proxy.intercept = lambda call, forward: (
         s3_error(403, "AccessDenied") if f"snapshots/{former}/" in call.name else forward())
-    new = restored(archive, fresh(*flags(bucket), "--tier-take-over"))
+    new = restored(archive, bucket, fresh(*flags(bucket), "--tier-take-over"))
     until(lambda: datetime.now(UTC) > end)
     # The new store has uploaded enough snapshots to delete the former ones.
     until(lambda: len(bucket.names("snapshots/")) - len(bucket.names(f"snapshots/{former}")) >= 12, interval=0.2)
@@ -309,7 +310,7 @@ def test_nothing_expires_while_the_former_retention_is_unreadable(fresh, bucket,
     assert values(new, "s") == BOTH
     # A repeated restore must not trust the snapshots of the first one.
     new.stop()
-    new = restored(archive, fresh(*flags(bucket), "--tier-take-over"))
+    new = restored(archive, bucket, fresh(*flags(bucket), "--tier-take-over"))
     wait_for_problem(new, "retention_suspended")
     assert values(new, "s") == BOTH
     assert "millrace problems" in tool("status", "--url", f"http://127.0.0.1:{new.port}").stdout

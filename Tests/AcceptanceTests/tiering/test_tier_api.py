@@ -37,7 +37,10 @@ def test_the_commands_show_the_status_and_that_retention_covers_the_bucket(fresh
     cli = Cli(tmp_path, server)
     created = cli.run("streams", "create", "s", "--tier-local", "1d", "--json")
     assert conforming(json.loads(created.output), "/v1/streams/{stream}")["tier"] == {"local": "1d"}
-    assert "deleted from the bucket after 7d" in created.error
+    assert created.error == ""
+    table = cli.run("streams", "create", "t", "--table", "--tier-local", "1d")
+    assert "deleted from the bucket after 7d" in table.error
+    assert cli.run("streams", "change", "s", "--keep", "7d").error == ""
     assert server.request("PUT", "/v1/streams/s", {"tier": {"local": "2d"}}).json["fields"] == ["tier.local"]
     server.append_lines("s", [{"text": "x" * 100}] * 100)
     until(lambda: status(server, "s")["uploaded_records"] == "100")
