@@ -52,7 +52,7 @@ def test_closing_an_input_on_any_node_closes_the_last_window(cluster):
     server = AnyNode(cluster)
     server.create("jobs", {"shards": 4})
     names = [f"count{index}" for index in range(3)]
-    fields = {"window": {"size": "1m"}, "time": "ts", "idle": None}
+    fields = {"window": {"size": "1m"}, "time": "ts", "lateness": "2s", "idle": None}
     for name in names:
         create(server, "queries", name, "SELECT count(*) AS n FROM jobs", into=name, **fields)
     append(server, "jobs", [{"id": number, "ts": 0} for number in range(10)], key="id")

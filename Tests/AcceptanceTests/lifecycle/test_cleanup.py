@@ -73,9 +73,9 @@ def test_close_after_survives_a_crash_and_ends_a_waiting_reader(fresh, tmp_path)
         assert "streamClosed" in list(events)[-1][1]
 
 
-def test_the_default_retention_covers_the_ttl(server, name):
+def test_a_ttl_does_not_change_the_retention(server, name):
     cases = [
-        ({"idle_ttl": "90d"}, "90d"), ({"idle_ttl": "1h"}, "7d"), ({"expires_at": in_seconds(29.5 * 86400)}, "30d"),
+        ({"idle_ttl": "90d"}, None), ({"idle_ttl": "1h"}, None), ({"expires_at": in_seconds(29.5 * 86400)}, None),
         ({"idle_ttl": "90d", "retention": {"age": "2d"}}, "2d")]
     for number, (fields, age) in enumerate(cases):
         assert server.create(f"{name}.{number}", fields)["retention"]["age"] == age

@@ -24,7 +24,7 @@ def test_create_only(server, name):
 def test_defaults_are_those_of_the_contract(server, name):
     shown = server.create(name)
     assert shown["shards"] == 1
-    assert shown["retention"]["age"] == "7d"
+    assert shown["retention"] == {"age": None, "bytes": None} and "default_retention" not in shown
 
 
 def test_patch_merges_and_refuses_a_lost_race(server, stream):
@@ -37,7 +37,8 @@ def test_patch_merges_and_refuses_a_lost_race(server, stream):
         server.request("PATCH", path, {"labels": {"team": "b"}}, {"If-Match": tag}), 412,
         "revision_mismatch")
     assert server.request("PATCH", path, {"labels": {"team": None}}).json["labels"] == {}
-    assert server.request("PATCH", path, {"retention": {"age": None}}).json["retention"]["age"] is None
+    for age in "7d", None:
+        assert server.request("PATCH", path, {"retention": {"age": age}}).json["retention"]["age"] == age
     problem(server.request("PATCH", path, {"shards": 9}), 409, "fixed_field")
 
 

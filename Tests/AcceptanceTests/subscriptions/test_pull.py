@@ -461,7 +461,7 @@ def test_a_wait_through_a_resume_ends_with_what_was_held_back(server, sub):
 
 
 def trim(server, stream, before):
-    answer = server.request("POST", f"/v1/streams/{stream}/shards/0:trim", {"before": before})
+    answer = server.request("POST", f"/v1/streams/{stream}/shards/0:trim?force=true", {"before": before})
     assert answer.status == 200, answer
 
 

@@ -59,7 +59,7 @@ def test_actions_take_no_fields(server, sub, action):
 
 def test_records_that_were_trimmed_are_a_gap(server, sub):
     append(server, sub, *range(10))
-    assert server.request("POST", f"/v1/streams/{sub}/shards/0:trim", {"before": "6"}).status == 200
+    assert server.request("POST", f"/v1/streams/{sub}/shards/0:trim?force=true", {"before": "6"}).status == 200
     messages = pull(server, sub, wait="5s")["messages"]
     assert [message["record"]["value"] for message in messages] == [6, 7, 8, 9]
     seen = status(server, sub)

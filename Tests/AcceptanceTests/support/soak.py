@@ -431,7 +431,7 @@ def ensure_connector(client: Client) -> Ask:
 
 
 def rows(client: Client) -> Ask:
-    query = client.any("", "?fresh=true", "?live=sse", "?live=ndjson")
+    query = client.any("", "?fresh=false", "?live=sse", "?live=ndjson")
     return Ask(query=query, is_live="live" in query)
 
 
@@ -444,13 +444,16 @@ Way = Callable[[Client], Ask]
 PLAIN: Way = lambda client: Ask()  # noqa: E731
 LIST: Way = lambda client: Ask(query=client.any("", "?page_size=1", "?page_size=1000"))  # noqa: E731
 HOOK: Way = lambda client: Ask(names={"subscription": client.some("subscription")})  # noqa: E731
+FORCE = ("", "?force=true", "?force=true")
+RESET: Way = lambda client: Ask(query=client.any(*FORCE))  # noqa: E731
 TRY: Way = lambda client: Ask({"config": {"behaviour": client.any("count", "no such")}})  # noqa: E731
 WAYS: dict[str, tuple[int, Way]] = {
     "listStreamResources": (1, LIST), "listTokenResources": (1, LIST),
     "listStreams": (1, LIST), "ensureStream": (4, ensure_stream), "getStream": (1, PLAIN), "listShards": (1, LIST),
     "changeStream": (2, lambda client: Ask({"labels": {"a": client.any("1", "2", None)}})),
     "deleteStream": (2, lambda client: Ask(query=client.any("", "?force=true"), names=client.own("stream"))),
-    "trimStream": (1, lambda client: Ask({"before": client.any("tail", "@2026-01-01T00:00:00Z")})),
+    "trimStream": (1, lambda client: Ask(
+        {"before": client.any("tail", "@2026-01-01T00:00:00Z")}, query=client.any(*FORCE))),
     "eraseKey": (2, lambda client: Ask(
         {"key": client.any("k", "none")}, query=client.any("", "", "?dry_run=true"),
         names={"stream": client.some("stream")})),
@@ -464,7 +467,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "appendToDurableStream": (3, lambda client: Ask(client.any({"n": 1}, [1, 2]))),
     "readDurableStream": (3, lambda client: client.any(PLAIN(client), Ask(query="?offset=-1&live=sse", is_live=True))),
     "describeDurableStream": (1, PLAIN), "deleteDurableStream": (1, lambda client: Ask(names=client.own("stream"))),
-    "trimShard": (2, lambda client: Ask({"before": client.any("tail", "0", "5", "99999")})),
+    "trimShard": (2, lambda client: Ask({"before": client.any("tail", "0", "5", "99999")}, query=client.any(*FORCE))),
     "appendToStream": (30, append), "appendToShard": (10, append), "readStream": (12, read), "readShard": (12, read),
     "uploadToStream": (3, upload), "uploadToShard": (2, upload), "takeBackup": (1, PLAIN),
     "exportErasureList": (1, PLAIN), "applyErasureList": (1, lambda client: Ask(client.erasure_list)),
@@ -483,9 +486,10 @@ WAYS: dict[str, tuple[int, Way]] = {
     "ensureQuery": (2, lambda client: Ask({"sql": "SELECT _key FROM kept", "into": "kept.dead", "start": "tail"})),
     "ensureView": (2, lambda client: Ask({"sql": "SELECT _shard, count(*) FROM kept GROUP BY _shard"})),
     "changeQuery": (1, lambda client: Ask({"dead_letter": None})),
-    "changeView": (1, lambda client: Ask({"keep": client.any(None, "1h")}, query=client.any("", "?rebuild=true"))),
-    **{f"{verb}{kind}": (1, PLAIN) for verb in ("get", "delete", "pause", "resume", "reset")
-       for kind in ("Query", "View")},
+    "changeView": (1, lambda client: Ask(
+        {"keep": client.any(None, "1h")}, query=client.any("", "?rebuild=true&force=true"))),
+    **{f"{verb}{kind}": (1, PLAIN) for verb in ("get", "delete", "pause", "resume") for kind in ("Query", "View")},
+    "resetQuery": (1, RESET), "resetView": (1, RESET),
     "listQueries": (1, LIST), "listViews": (1, LIST), "listRows": (2, rows), "getRow": (2, rows),
     "eraseRow": (1, lambda client: Ask({"key": client.any("0", "none")}, query=client.any("", "?dry_run=true"))),
     "getViewErasure": (1, lambda client: Ask(names=client.row_erasure)),
@@ -493,7 +497,7 @@ WAYS: dict[str, tuple[int, Way]] = {
     "discoverStreams": (1, TRY), "listConnectors": (1, LIST), "ensureConnector": (2, ensure_connector),
     "getConnector": (2, PLAIN), "changeConnector": (1, lambda client: Ask({"config": {"count": client.any(10, 200)}})),
     "deleteConnector": (1, lambda client: Ask(names=client.own("connector"))), "pauseConnector": (1, PLAIN),
-    "resumeConnector": (1, PLAIN), "restartConnector": (1, PLAIN), "resetConnector": (1, PLAIN),
+    "resumeConnector": (1, PLAIN), "restartConnector": (1, PLAIN), "resetConnector": (1, RESET),
     "dismissConnector": (1, PLAIN),
     "dismissLoss": (1, lambda client: Ask(query="?type=subscription&name=none")),
     "getCheckpoint": (1, PLAIN), "readLogs": (2, read),
@@ -588,7 +592,7 @@ class Soak:
         for name in KEPT["subscription"]:
             self.server.request("POST", f"/v1/subscriptions/{name}:seek", {"to": "tail"})
         for name in KEPT["stream"]:
-            self.server.request("POST", f"/v1/streams/{name}:trim", {"before": "tail"})
+            self.server.request("POST", f"/v1/streams/{name}:trim?force=true", {"before": "tail"})
         self.receiver.posts.clear()
         self.receiver.unsigned.clear()
 

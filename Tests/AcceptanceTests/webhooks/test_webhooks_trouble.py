@@ -157,7 +157,7 @@ def test_what_was_trimmed_is_not_sent_again(hook):
     one = hook(lambda post: 500 if "secret" in post.json else 204, retry=["300ms"] * 8)
     one.append({"secret": "data"}, {"n": 1}, key="k")
     one.receiver.wait_posts(1)
-    answer = one.server.request("POST", f"/v1/streams/{one.name}/shards/0:trim", {"before": "1"})
+    answer = one.server.request("POST", f"/v1/streams/{one.name}/shards/0:trim?force=true", {"before": "1"})
     assert answer.status == 200, answer
     sent = len(one.receiver.posts)
     # It held up what has the same key.
