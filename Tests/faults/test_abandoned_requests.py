@@ -108,3 +108,33 @@ def test_only_the_changes_of_disconnected_clients_are_rejected(cluster):
     assert call(first, "GET", "/v1/streams/direct-patched")["labels"] == {"request": "later"}
     for path in ["/v1/streams/direct-deleted", *paths]:
         call(first, "GET", path)
+
+
+def test_abandoned_appends_are_dropped_but_abandoned_inbox_events_are_stored(cluster):
+    first, _, paused = cluster.nodes
+    streams = [f"/v1/streams/appended-{number}" for number in range(12)]
+    for path in [*streams, "/v1/streams/awaited", "/v1/streams/events"]:
+        call(first, "PUT", path)
+        call(paused, "POST", f"{path}/records", {"plan": "first"})
+    hook = call(paused, "PUT", "/v1/inboxes/events", {"stream": "events", "scheme": "url"})["path"]
+
+    def plans(path):
+        return [record["value"]["plan"] for record in call(first, "GET", f"{path}/records")["records"]]
+
+    paused.pause()
+    for number, path in enumerate(streams):
+        target = ["records", "shards/0/records", "records?key=ada"][number % 3]
+        send(paused, "POST", f"{path}/{target}", {"plan": "abandoned"}).close()
+    send(paused, "POST", hook, {"plan": "abandoned"}).close()
+    awaited = send(paused, "POST", "/v1/streams/awaited/records", {"plan": "awaited"})
+    for path in [*streams, "/v1/streams/events", "/v1/streams/awaited"]:
+        retry = "POST", f"{path}/records", {"plan": "later"}, {"Idempotency-Key": "later"}
+        until(lambda retry=retry: first.call(*retry, timeout=60)[0] == 200, f"an append to {path}")
+    time.sleep(2)
+    wake(paused, [f"{path}/records" for path in streams])
+
+    assert awaited.getresponse().status == 200
+    awaited.close()
+    assert [plans(path) for path in streams] == [["first", "later"]] * len(streams)
+    assert plans("/v1/streams/awaited") == ["first", "later", "awaited"]
+    until(lambda: plans("/v1/streams/events") == ["first", "later", "abandoned"], "the event is stored")
