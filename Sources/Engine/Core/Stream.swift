@@ -65,6 +65,8 @@ package struct StreamFields: Sendable, Equatable {
   /// The local window of a tiered stream, where nil turns tiering off.
   package var tierLocal: Field<Duration?> = .absent
   package var isTable: Field<Bool> = .absent
+  /// Whether a new stream gets `StreamSpec.defaultHistoryAge`, as a table does.
+  package var isHistory = false
   /// Applies only to a new stream.
   package var createdBy: String?
   package init() {}
@@ -144,7 +146,8 @@ package final class Stream: Sendable {
 
   /// Whether no request has chosen the retention's age, which then deletes only records that no reader needs.
   package var hasDefaultAge: Bool {
-    rows != nil && spec.retention.age == StreamSpec.defaultHistoryAge && !spec.hasChosenDefaultAge
+    (rows != nil || name == ResourceName.webhookEventsStream)
+      && spec.retention.age == StreamSpec.defaultHistoryAge && !spec.hasChosenDefaultAge
   }
 
   /// The age at which records are deleted even if a reader needs them.

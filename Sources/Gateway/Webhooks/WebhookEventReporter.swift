@@ -240,7 +240,7 @@ package final class WebhookEventReporter {
     reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
   ) {
     var fields = StreamFields()
-    fields.retentionAge = .set(.seconds(7 * 86_400))
+    fields.isHistory = true
     fields.retentionBytes = .set(64 << 20)
     engine.findOrCreateStream(ResourceName.webhookEventsStream, fields, on: executor, reply: reply)
   }

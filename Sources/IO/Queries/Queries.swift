@@ -325,11 +325,14 @@ package final class Queries: Sendable {
   /// other `offsets`.
   /// - Parameter fresh: Whether to wait until the view includes every record that was appended before this call,
   ///   also to the inputs of the queries and views that feed it.
+  /// - Parameter failsOnBacklog: Whether a fresh read fails if one of those has stopped with unprocessed records.
   package func rows(
-    of view: ContinuousQuery, _ request: RowsRequest, fresh: Bool, on executor: any Executor,
+    of view: ContinuousQuery, _ request: RowsRequest, fresh: Bool, failsOnBacklog: Bool = false,
+    on executor: any Executor,
     reply: @escaping @Sendable (Result<ViewRows, RowsFailure>) -> Void
   ) {
-    readRows(of: view, request, fresh: fresh, on: executor) { [self] result in
+    readRows(of: view, request, fresh: fresh, failsOnBacklog: failsOnBacklog, on: executor) {
+      [self] result in
       guard case .success(let page) = result else { return reply(result) }
       findWarnings(about: view, on: executor) { warnings in
         var page = page
@@ -340,7 +343,8 @@ package final class Queries: Sendable {
   }
 
   private func readRows(
-    of view: ContinuousQuery, _ request: RowsRequest, fresh: Bool, on executor: any Executor,
+    of view: ContinuousQuery, _ request: RowsRequest, fresh: Bool, failsOnBacklog: Bool,
+    on executor: any Executor,
     reply: @escaping @Sendable (Result<ViewRows, RowsFailure>) -> Void
   ) {
     let upstream = fresh ? Pipeline(engine: engine).upstream(of: view.drivingInputs) : []
@@ -359,10 +363,13 @@ package final class Queries: Sendable {
             + "\(DurationText.format(limit)). Check their states and lags."
           return reply(.failure(.unavailable(reason)))
         }
+        guard !failsOnBacklog || !outcome.hasBacklog else {
+          let reason = "A query or view that feeds this view has stopped with unprocessed records."
+          return reply(.failure(.stopped(reason)))
+        }
         placement.rows(of: view, request, isFresh: true, on: executor) { result in
           guard case .success(var page) = result else { return reply(result) }
           page.hasStoppedUpstream = outcome.hasStoppedQuery
-          page.hasUpstreamBacklog = outcome.hasBacklog
           reply(.success(page))
         }
       }.start()

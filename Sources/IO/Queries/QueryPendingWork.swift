@@ -15,9 +15,15 @@ extension Queries {
           positions.map { $0?.dropFirst(shard.index).first ?? .zero }.min() ?? shard.tail
         }
         let isStopped = status.state == .paused || status.state == .failed
-        reply(
-          PendingWork(records: records, isInProgress: records > 0 && !isStopped, position: position)
-        )
+        var work = PendingWork(
+          records: records, isInProgress: records > 0 && !isStopped, position: position)
+        // The offsets of rejected records are not kept, and the input has their only copy.
+        if stream.hasDefaultAge, query.spec.deadLetter == nil,
+          status.counts.rejected > query.spec.dismissedRejections
+        {
+          work.neededFrom = nil
+        }
+        reply(work)
       }
     }
   }

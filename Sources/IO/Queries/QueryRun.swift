@@ -393,7 +393,12 @@ final class QueryRun {
     // A view's stream is deleted only with the view.
     watchedOutputs = [
       (query.kind == .query ? output : nil, QueryFailure.deleted(output.name, role: "output")),
-      (deadLetters, QueryFailure.deletedDeadLetters(deadLetters?.name ?? "")),
+      (
+        deadLetters,
+        query.spec.rejectedStream == nil
+          ? .deletedDeadLetters(deadLetters?.name ?? "")
+          : .temporary("The stream of rejected records was deleted.")
+      ),
     ]
     .compactMap { [executor] stream, failure in
       stream.map {
@@ -590,7 +595,9 @@ final class QueryRun {
   {
     let closed = Set(stream.shards.lazy.filter { $0.finalTail != nil }.map(\.id))
     guard frames.frames.contains(where: { closed.contains($0.shard) }) else { return }
-    throw .closed("The \(role) stream \"\(stream.name)\"")
+    var failure = QueryFailure.closed("The \(role) stream \"\(stream.name)\"")
+    if stream.name != output?.name { failure.message += " Or set dead_letter to another stream." }
+    throw failure
   }
 
   /// The change of the state's size is counted with the first stream, so that a step which frees space can always run.

@@ -14,8 +14,6 @@ package struct ViewRows: Sendable {
   package var state = QueryStatus.State.running
   /// Whether a query or view that feeds this one is stopped. Only a fresh read finds that out.
   package var hasStoppedUpstream = false
-  /// Whether that query or view has unprocessed records.
-  package var hasUpstreamBacklog = false
   /// The result of `Queries.findWarnings`.
   package internal(set) var inputWarnings: [String] = []
 

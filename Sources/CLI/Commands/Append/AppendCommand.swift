@@ -22,9 +22,11 @@ struct AppendCommand: ClientCommand {
       the command is interrupted while it appends files, run it again to resume.
 
       A CSV or TSV column holds JSON numbers if all of its values in the first 4 MiB are numbers. \
-      Other columns hold strings, including those with values such as 007 or long IDs. Empty \
-      cells become null, and empty rows are skipped. If the input is ambiguous, the command \
-      prints a line that starts with "warning:" to standard error. Use --dry-run to check first.
+      Columns of true and false, or of JSON objects and arrays, keep those types. Other columns \
+      hold strings, including those with values such as 007 or long IDs. Empty cells become null, \
+      and empty rows are skipped. A file without a header needs --header. If the input is \
+      ambiguous, the command prints a line that starts with "warning:" to standard error. \
+      Use --dry-run to check first.
 
       \(ExitCodes.help)
       """)

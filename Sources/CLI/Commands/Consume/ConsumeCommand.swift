@@ -140,7 +140,7 @@ struct ConsumeCommand: ClientCommand {
         "--refusal-code": refusalCode != 65,
       ], because: "it applies only to --exec")
     let printer = try RecordPrinter(output)
-    guard ack || Terminal.output.pipe == nil else {
+    guard ack || !Terminal.output.isReadByProgram else {
       throw CommandError(
         "the output is a pipe, so records would be acknowledged even if the next program fails "
           + "or, like `head`, never reads them",

@@ -87,6 +87,11 @@ struct StreamsCopy: ClientCommand {
           "the stream \"\(destination)\" rejected the records because of its fixed content type",
           hint: "Create a stream without --content-type, and copy to that one.")
       }
+      guard error.problem?.code != "record_too_large" else {
+        throw CommandError(
+          "the source has a record that exceeds the destination's limit",
+          hint: "Raise --record-bytes-max on its server, and run this command again to resume.")
+      }
       Messages.notice(
         "\(Readable.count(copier.copied, "record")) copied; run the same command again to resume")
       throw error

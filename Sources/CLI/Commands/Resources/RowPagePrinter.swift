@@ -39,6 +39,25 @@ struct RowPagePrinter {
     return JSONSlice(bytes)
   }
 
+  /// Whether each term of the keys is the value of the same column in all of these items of a page.
+  static func columnsShowKeys(_ items: [JSONSlice]) -> Bool {
+    var candidates: [Int: Set<String>] = [:]
+    for item in items {
+      let key = item["key"]?.text ?? ""
+      let isList = key.hasPrefix("[") && (try? JSONValue.parse(key)) != nil
+      let terms = isList ? JSONSlice(key.utf8).elements?.map(\.source) ?? [] : [key]
+      for (index, term) in terms.enumerated() {
+        var columns: Set<String> = []
+        item["value"]?.forEachMember { name, cell in
+          if cell.text == term || cell.source == term { columns.insert(name) }
+          return true
+        }
+        candidates[index] = candidates[index]?.intersection(columns) ?? columns
+      }
+    }
+    return !candidates.values.contains(where: \.isEmpty)
+  }
+
   /// - Throws: if a row has a field that the CSV header, which is already printed, lacks.
   mutating func add(_ values: [JSONSlice]) throws(CommandError) {
     guard !values.isEmpty else { return }

@@ -182,8 +182,13 @@ struct ViewsRows: ClientCommand {
 
   @Argument(help: "Name of the view or table.") var name: String
   @Flag(exclusivity: .exclusive) var format: RowPrinter.Format?
-  @Flag(help: "Print the key of each row in the first column, which is named _key.")
-  var includeKey = false
+  @Flag(
+    inversion: .prefixedNo,
+    help: """
+      Whether to print the key of each row in the first column, _key. By default, it is printed \
+      unless the other columns show it, or --select chooses them.
+      """)
+  var includeKey: Bool?
   @OptionGroup var csv: CSVOptions
   @OptionGroup var reading: RowReading
 
@@ -196,6 +201,7 @@ struct ViewsRows: ClientCommand {
     var printer = RowPagePrinter(format ?? (Terminal.output.isTerminal ? .table : .json), csv: csv)
     var token = ""
     var warned: Set<String> = []
+    var includeKey = includeKey ?? (reading.projections.isEmpty ? nil : false)
     repeat {
       var query = try reading.query(isFirst: token.isEmpty)
       query.append(("page_size", "1000"))
@@ -209,7 +215,9 @@ struct ViewsRows: ClientCommand {
       guard let items = page["items"]?.elements else {
         throw CommandError("the response from \(client.server.url) is not from a Millrace server")
       }
-      try printer.add(items.compactMap { includeKey ? RowPagePrinter.keyedRow($0) : $0["value"] })
+      if includeKey == nil, !items.isEmpty { includeKey = !RowPagePrinter.columnsShowKeys(items) }
+      try printer.add(
+        items.compactMap { includeKey == true ? RowPagePrinter.keyedRow($0) : $0["value"] })
       token = page["next_page_token"]?.text ?? ""
     } while !token.isEmpty
     printer.finish()

@@ -98,7 +98,8 @@ struct EventTimeFlags: ParsableArguments {
 struct WatermarkFlags: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "How long to wait for out-of-order records. (default: 2s)", valueName: "DURATION"))
+      "How long to wait for out-of-order records. Required with --time, and otherwise 2s.",
+      valueName: "DURATION"))
   var lateness: String?
   @Option(
     help: ArgumentHelp(

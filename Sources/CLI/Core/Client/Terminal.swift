@@ -28,9 +28,15 @@ package struct Terminal: Sendable {
   }
 
   /// The descriptor, if it is a pipe. Polling it detects that the reader has exited.
-  package var pipe: CInt? {
+  var pipe: CInt? {
     var status = stat()
     return fstat(descriptor, &status) == 0 && status.st_mode & S_IFMT == S_IFIFO ? descriptor : nil
+  }
+
+  /// Whether another program reads the output. Some shells and runtimes use a socket as a pipe.
+  package var isReadByProgram: Bool {
+    var status = stat()
+    return fstat(descriptor, &status) == 0 && [S_IFIFO, S_IFSOCK].contains(status.st_mode & S_IFMT)
   }
 
   /// Whether this is a pipe whose reader has exited.

@@ -26,7 +26,9 @@ extension Engine {
     var result = ByteBuffer()
     result.writePeer(number: id)
     result.writePeer(list: streams(prefix: "", after: nil, limit: .max)) { buffer, stream in
-      var history = histories[stream.incarnation] ?? StartHistory()
+      var history =
+        histories[stream.incarnation] ?? stream.spec.lifecycle.fork?.starts(among: histories)
+        ?? StartHistory()
       history.record(id: id, tails: stream.shards.map(\.tail))
       stream.starts = history
       buffer.writePeer(number: stream.incarnation)

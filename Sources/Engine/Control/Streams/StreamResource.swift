@@ -54,9 +54,14 @@ extension Engine {
           initial.write(for: document, reply: reply)
         }
       },
-      completed: { [meters = services.meters] result in
+      completed: { [catalog, meters = services.meters] result in
         initial?.finish(result)
-        guard case .success(.created) = result else { return }
+        guard case .success(.created(let stream)) = result else { return }
+        if let fork = stream.spec.lifecycle.fork,
+          let source = catalog.stream(named: fork.source, incarnation: fork.sourceIncarnation)
+        {
+          stream.starts = source.starts.inherited(before: fork.offset)
+        }
         meters.streamsCreated.wrappingAdd(1, ordering: .relaxed)
       })
   }
@@ -68,13 +73,18 @@ extension Engine {
   ) {
     let change = ResourceChange(.stream, name, self, on: executor)
     change.update(in: catalog.streams, ifRevision: ifRevision, reply: reply) {
-      [catalog, time = catalog.time] stream, reply throws(CatalogError) in
+      [time = catalog.time] stream, reply throws(CatalogError) in
       var document = stream.document
       if case .set(let count) = fields.shardCount, count != stream.spec.shardCount {
         throw .fixed(field: "shards")
       }
       fields.patch(&document.spec)
-      try catalog.checkRetention(changing: stream, to: document.spec)
+      // A stream with an earlier conflict accepts other changes.
+      if document.spec.retention.age != stream.spec.retention.age
+        || document.spec.tier != stream.spec.tier
+      {
+        try document.spec.checkTierWithinRetention()
+      }
       let (old, new) = (stream.spec.lifecycle, document.spec.lifecycle)
       guard new.contentType == old.contentType else { throw .fixed(field: "content_type") }
       guard new.expiry == nil || name != ResourceName.auditStream else {

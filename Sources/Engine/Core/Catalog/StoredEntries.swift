@@ -129,7 +129,7 @@ extension StreamFields {
   package var spec: StreamSpec {
     var spec = StreamSpec()
     spec.createdBy = createdBy
-    if isTable == .set(true) { spec.retention.age = StreamSpec.defaultHistoryAge }
+    if isHistory || isTable == .set(true) { spec.retention.age = StreamSpec.defaultHistoryAge }
     shardCount.patch(&spec.shardCount)
     patch(&spec)
     return spec

@@ -32,6 +32,13 @@ package struct StartHistory: Sendable, Equatable {
     starts = starts.suffix(Self.startsMax - 1) + [Start(id: id, tails: tails)]
   }
 
+  /// The history of a fork, which has the records before `end` and gives them the same offsets as its source.
+  package func inherited(before end: Offset) -> StartHistory {
+    var result = StartHistory()
+    for start in starts { result.record(id: start.id, tails: start.tails.map { min($0, end) }) }
+    return result
+  }
+
   /// Returns the ID of the start that the cursor names, or 0 if its records precede all known starts.
   package func id(for cursor: Cursor) -> UInt64 {
     starts.last { cursor.exceeded(among: $0.tails) != nil }?.id ?? 0
@@ -83,5 +90,18 @@ extension Stream {
     var history = restores
     history.starts = starts
     return history
+  }
+}
+
+extension StreamFork {
+  /// Repeats what the fork inherited when it was created, from its nearest source that existed at the previous start.
+  package func starts(among histories: [UInt64: StartHistory]) -> StartHistory? {
+    var end = offset
+    if let history = histories[sourceIncarnation] { return history.inherited(before: end) }
+    for branch in branches.reversed() {
+      if let history = histories[branch.incarnation] { return history.inherited(before: end) }
+      end = branch.offset
+    }
+    return histories[origin]?.inherited(before: end)
   }
 }

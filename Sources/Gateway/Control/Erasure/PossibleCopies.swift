@@ -255,6 +255,7 @@ struct PossibleCopies {
         }
       }
     }
+    for rejected in engine.rejectedStreams(from: stream) { follow(rejected.name, as: .deadLetters) }
   }
 
   private static func kind(of user: any StreamUser) -> Kind {

@@ -19,6 +19,9 @@ enum InboxHealth {
           "refused_at": .integer(event.time.milliseconds),
         ]
       }
+      if let time = inbox.localActivity.dividedAt, now - time < reportingTime {
+        return ["name": .string(inbox.name), "divided_at": .integer(time.milliseconds)]
+      }
       guard let streak = inbox.localActivity.streak, let last = streak.times.last,
         now - last < reportingTime
       else { return .none }
@@ -68,6 +71,13 @@ enum InboxHealth {
           inbox, since: Timestamp(milliseconds: time), reason: report["reason"]?.asString ?? "",
           isGenuine: true))
     }
+    for report in reports {
+      guard let time = report["divided_at"]?.asInteger,
+        let inbox = report["name"]?.asString.flatMap(engine.inbox(named:)),
+        listed.insert(inbox.name).inserted
+      else { continue }
+      problems.append(divided(inbox, at: Timestamp(milliseconds: time)))
+    }
     var rejections: [String: [(time: Int64, reason: String)]] = [:]
     for streak in reports {
       guard let name = streak["name"]?.asString, !listed.contains(name) else { continue }
@@ -116,6 +126,16 @@ enum InboxHealth {
       + "another stream."
     problem.action = .delete(.inbox, inbox.name)
     return problem
+  }
+
+  private static func divided(_ inbox: Inbox, at time: Timestamp) -> HealthProblem {
+    HealthProblem(
+      kind: .storageWarning, severity: .warning, resource: .init(kind: .inbox, name: inbox.name),
+      since: time,
+      message: "An event exceeded the max_payload of NATS, and is stored as several records of "
+        + "bytes with the header `part`. SQL cannot read its fields.",
+      nextStep: "Join the parts to get the event. To store such events whole, set max_payload: "
+        + "32MB on every NATS server. The problem ends after a day.", stream: inbox.spec.stream)
   }
 
   private static func rejecting(

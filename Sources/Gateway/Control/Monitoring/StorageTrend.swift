@@ -54,7 +54,10 @@ struct StorageTrend: Sendable {
     // A stream that was not among the largest was at most as large as the smallest of them.
     let unlisted = first.sizes.count < Self.streamsMax ? 0 : first.sizes.values.min() ?? 0
     let growth = last.sizes.map { (name: $0, bytes: $1 - (first.sizes[$0] ?? unlisted)) }
+    let least = (growth.map(\.bytes).max() ?? 0) / 100
     return Array(
-      growth.filter { $0.bytes > 0 }.sorted { ($1.bytes, $0.name) < ($0.bytes, $1.name) }.prefix(3))
+      growth.filter { $0.bytes > max(0, least) }.sorted {
+        ($1.bytes, $0.name) < ($0.bytes, $1.name)
+      }.prefix(3))
   }
 }

@@ -5,6 +5,8 @@ import Wire
 struct Consequences {
   static let parameter = "force"
   private static let namesMax = 5
+  /// Running queries and views get this time for the latest records before they count as behind a trim.
+  private static let catchUpDelays = [0, 10, 50, 250, 1000, 2000].map(Duration.milliseconds)
 
   private let isAccepted: Bool
   private var sentences: [String] = []
@@ -21,7 +23,8 @@ struct Consequences {
     guard mustBeChecked, !sentences.isEmpty else { return }
     throw Problem(
       .forceRequired,
-      sentences.joined(separator: " ") + " Nothing was changed. To accept that, add ?force=true.")
+      sentences.joined(separator: " ") + " Nothing was changed. To proceed anyway, add ?force=true."
+    )
   }
 
   private static func list(_ names: [String]) -> String {
@@ -40,11 +43,16 @@ extension Consequences {
     let _: CatalogError? = await request.wait {
       request.engine.refreshCatalog(on: request.executor, then: $0)
     }
-    let answers = await request.wait {
-      PendingWorkCall(request.engine).askReaders(of: stream, on: request.executor, reply: $0)
-    }
-    let behind = answers.filter { _, work in
-      ends.contains { max(work.firstNeeded(in: $0.shard), $0.shard.earliest) < $0.offset }
+    var behind: [(reader: any JournaledReader, work: PendingWork?)] = []
+    for delay in Self.catchUpDelays {
+      await request.wait { reply in request.executor.schedule(after: delay) { reply(()) } }
+      behind = await request.wait {
+        PendingWorkCall(request.engine).askReaders(of: stream, on: request.executor, reply: $0)
+      }.filter { _, work in
+        ends.contains { max(work.firstNeeded(in: $0.shard), $0.shard.earliest) < $0.offset }
+      }
+      let isCatchingUp = behind.allSatisfy { $0 is ContinuousQuery && $1?.isInProgress != false }
+      if behind.isEmpty || !isCatchingUp { break }
     }
     guard !behind.isEmpty else { return }
     let names = behind.map { reader, _ in
@@ -57,7 +65,8 @@ extension Consequences {
     }
     add(
       "The trim would delete records that these readers have not processed, or that have failed "
-        + "and can still be replayed: \(Self.list(names)).")
+        + "and can still be replayed: \(Self.list(names)). Let them catch up, and replay or "
+        + "dismiss the failed records that /v1/problems lists.")
   }
 
   /// Adds what a reset or a rebuild could not compute again.

@@ -1,4 +1,5 @@
 // Handles the routes that create, list, change and delete streams, and that list their shards.
+import IO
 import NIOCore
 import Wire
 
@@ -97,6 +98,9 @@ enum StreamHandlers {
       return fields
     }
     try TierHandler.checkBucket(for: fields, request.engine)
+    if case .set(let age?) = fields.retentionAge, age != stream.chosenAge {
+      try checkReadersWait(lessThan: age, for: stream, request.engine)
+    }
     if fields.isTable == .set(true) { try await request.refreshShards(stream.shards) }
     let revision = try request.expectedRevision(of: stream.version, .stream)
     let changed = try await request.change(.stream) {
@@ -104,6 +108,23 @@ enum StreamHandlers {
         stream.name, fields, ifRevision: revision, on: request.executor, reply: $0)
     }
     show(changed, request)
+  }
+
+  private static func checkReadersWait(lessThan age: Duration, for stream: Stream, _ engine: Engine)
+    throws(Problem)
+  {
+    for reader in engine.catalog.readers(of: stream) {
+      let delay = (reader as? Subscription)?.spec.delay
+      let pause = (reader as? Connector).flatMap { ConnectorSettings($0.spec.settings) }?
+        .longestWait
+      guard let wait = delay ?? pause, wait >= age else { continue }
+      let setting = delay == nil ? "schedule" : "delay"
+      throw JSONFields.badValue(
+        "/retention/age",
+        "a \(reader.resourceKind.rawValue) of the stream has a \(setting) "
+          + "that makes records wait for \(DurationText.format(wait)), so they would be deleted "
+          + "first. Set a longer age, or shorten that time.")
+    }
   }
 
   nonisolated(nonsending) static func delete(_ request: Request) async throws(Problem) {

@@ -111,6 +111,7 @@ package final class InboxActivity: Sendable {
     var streak: RejectionStreak?
     /// Oldest first.
     var refused: [RefusedEvent] = []
+    var dividedAt: Timestamp?
   }
 
   let throttle = VerificationThrottle()
@@ -160,6 +161,12 @@ package final class InboxActivity: Sendable {
       let hash = RefusedEvent.hash(of: body)
       state.refused.removeAll { $0.hash == hash }
     }
+  }
+
+  /// When an event was last too large for one record.
+  package var dividedAt: Timestamp? {
+    get { state.withLock { $0.dividedAt } }
+    set { state.withLock { $0.dividedAt = newValue } }
   }
 
   package var lastRefused: RefusedEvent? { state.withLock { $0.refused.last } }

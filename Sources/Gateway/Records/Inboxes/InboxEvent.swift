@@ -16,7 +16,7 @@ package struct InboxEvent: Sendable {
   /// A response of nil stands for the usual response to an append.
   enum Outcome: Sendable {
     case record(AppendBatch, InboxResponse?)
-    case frames([SplitAppend.Frame], Stream, InboxResponse?)
+    case frames([SplitAppend.Frame], Stream, InboxResponse?, areParts: Bool = false)
     /// The sender is testing the URL, and nothing is stored.
     case challenge(InboxResponse)
   }
@@ -72,7 +72,7 @@ package struct InboxEvent: Sendable {
     guard value.readableBytes > partBytes else {
       return .record(try target.batch(of: record), response)
     }
-    return .frames(try parts(of: record, bytes: partBytes), target.stream, response)
+    return .frames(try parts(of: record, bytes: partBytes), target.stream, response, areParts: true)
   }
 
   /// Divides the value among records of one shard. Each is deduplicated, so a retry stores only the missing ones.

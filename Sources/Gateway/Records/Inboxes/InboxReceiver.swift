@@ -235,13 +235,14 @@ package struct InboxReceiver {
   private func submit(_ outcome: InboxEvent.Outcome, to appender: Appender) throws(Problem) {
     switch outcome {
     case .challenge(let response): response.send(to: request)
-    case .frames(let frames, let stream, let response):
+    case .frames(let frames, let stream, let response, let areParts):
       try stream.checkRows(frames.lazy.map { ($0.shard, $0.draft) })
       try SplitAppend(frames, to: stream, for: request, activity) { result in
         switch result {
         case .failure(let problem): reject(InboxRejection(problem), isVerified: true)
         case .success(let receipt):
           activity.noteStored(request.exchange.body)
+          if areParts { activity.dividedAt = request.loop.gateway.clock.now }
           (response ?? receipt).send(to: request)
         }
       }.start()

@@ -37,12 +37,8 @@ package struct ViewReader {
     _ rows: RowsRequest, fresh: Bool, then: @escaping (Result<ViewRows, Problem>) -> Void
   ) {
     let (confined, view) = (Confined(then, to: executor), view)
-    queries.rows(of: view, rows, fresh: fresh, on: executor) { result in
-      var result = result
-      if view.kind == .view, case .success(let page) = result, page.hasUpstreamBacklog {
-        result = .failure(
-          .stopped("A query or view that feeds this view has stopped with unprocessed records."))
-      }
+    queries.rows(of: view, rows, fresh: fresh, failsOnBacklog: view.kind == .view, on: executor) {
+      result in
       confined.value(
         result.mapError { failure in
           var problem = Problem(failure, of: view.name)
@@ -70,8 +66,8 @@ package struct ViewReader {
     // A source makes the key from the columns that it declares.
     guard view.kind == .view else { return then(.success(stream.spec.columns != nil)) }
     read(RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1)), fresh: fresh) { result in
-      findColumns { keys, columns in
-        let showsKey = !keys.isEmpty && !keys.contains("") || columns.contains("_key")
+      findColumns { keys, _ in
+        let showsKey = !keys.isEmpty && !keys.contains("")
         // The only row of a view without GROUP BY has this key.
         then(result.map { showsKey || $0.rows.first?.key == ByteBuffer(string: "[]") })
       }

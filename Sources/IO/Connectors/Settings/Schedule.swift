@@ -22,8 +22,19 @@ package struct Schedule: Sendable, Equatable, CustomStringConvertible {
 
   package static let continuous = Schedule(rule: .continuous, description: "continuous")
 
-  /// The time between the runs of `every`.
-  package var period: Duration? { if case .every(let period) = rule { period } else { nil } }
+  /// The longest time between two runs, or nil if they follow no timetable. A cron schedule is sampled for 400 runs.
+  package var longestPause: Duration? {
+    switch rule {
+    case .continuous, .once: return nil
+    case .every(let interval): return interval
+    case .cron(let expression):
+      let times = sequence(first: Timestamp(milliseconds: 0)) {
+        expression.next(from: $0 + .seconds(60))
+      }
+      let runs = Array(times.dropFirst().prefix(400))
+      return zip(runs, runs.dropFirst()).map { $1 - $0 }.max()
+    }
+  }
 
   private init(rule: Rule, description: String) {
     self.rule = rule

@@ -386,9 +386,13 @@ extension Connectors.Shown {
 
 extension ConnectorSettings {
   fileprivate func checkScheduleWithinRetention(_ engine: Engine) throws(CatalogError) {
-    // A destination that overwrites its table is meant to have only the retained records.
-    guard case .sink(let plan) = work, plan.mode != .overwrite else { return }
-    try engine.stream(named: plan.stream)?.checkKeepsRecords(
-      for: schedule.period, field: "schedule")
+    guard case .sink(let plan) = work else { return }
+    try engine.stream(named: plan.stream)?.checkKeepsRecords(for: longestWait, field: "schedule")
+  }
+
+  /// How long a record can wait for a scheduled destination. One that overwrites its table needs no earlier records.
+  package var longestWait: Duration? {
+    guard case .sink(let plan) = work, plan.mode != .overwrite else { return nil }
+    return schedule.longestPause
   }
 }

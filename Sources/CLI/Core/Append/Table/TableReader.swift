@@ -250,7 +250,11 @@ package final class TableReader: RecordReader {
   private func checkRow(_ row: RowScanner.Row, _ text: InputText) throws(CommandError) -> Bool {
     let window = text.window
     let count = scanner.cells.count
-    guard scanner.cells.contains(where: { !window[slice: $0.range].isBlank }) else { return false }
+    guard
+      scanner.cells.contains(where: {
+        !window[slice: $0.range].isBlank || $0.isQuoted && quotesMarkStrings
+      })
+    else { return false }
     if count > columns.count, isTooWide(window) {
       throw text.error(
         HeaderChecks.widthMismatch(count, columns.count, headerLine: headerLine),

@@ -32,6 +32,8 @@ package enum EventTimeKey: UInt8 {
   case writtenRows
   /// A stored time before which source records are rejected, because their joined records are no longer held.
   case earliestSource
+  /// The watermark at which a record last started a session in the past, where it can overlap a closed one.
+  case overlappingSessions
 
   package var prefix: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue]) }
   var end: ByteBuffer { ByteBuffer(bytes: [Keyspace.eventTime.rawValue, rawValue + 1]) }

@@ -49,11 +49,16 @@ final class SessionWindows: TimeGrouping {
     return try sessions(of: Array(group.rawBytes), overlapping: time..<time + gap).isEmpty
   }
 
-  /// Closed sessions leave no trace, so a record behind the watermark may belong to one, unless it is in an open one.
+  /// Closed sessions leave no trace, so a record behind the watermark may belong to one, unless it is in an open
+  /// session that cannot overlap any.
   func isPartlyLate(_ row: RecordRow, time: Int64, in table: TimedTable) throws(SQLError) -> Bool {
     try flush()
     try setGroup(of: row)
-    return try sessions(of: Array(group.rawBytes), overlapping: time..<time + 1).isEmpty
+    guard try sessions(of: Array(group.rawBytes), overlapping: time..<time + 1).isEmpty else {
+      return try time < state.time(.overlappingSessions)
+    }
+    try state.setTime(.overlappingSessions, to: watermark)
+    return true
   }
 
   private func setGroup(of row: RecordRow) throws(SQLError) {
