@@ -20,8 +20,7 @@ def test_one_counter_continues_after_a_crash(fresh, shards):
         if number == 5:
             server.kill()
             server.start()
-        # The search of other streams can outlast a request on a busy machine. Any gap is accepted after 20 attempts.
-        assert any(send("ab"[number % 2], number).status == 200 for _ in range(3)), number
+        assert send("ab"[number % 2], number).status == 200, number
 
 
 def test_separate_counters_do_not_fill_each_others_gaps(server, name):
