@@ -4,12 +4,16 @@ import random
 
 from support.polling import until
 
-from .clock import DAY, HOUR
+from .clock import DAY, HOUR, MINUTE
 from .deployment import Deployment
 from .readers import KINDS, Reader, row_ids
 from .workload import DEFAULT_HISTORY_DAYS, RetainedStream, Workload
 
 AWAY_DAYS, PRESENT_DAYS = (14, 40), (2, 14)
+RECHECK_SECONDS = 10 * MINUTE
+"""A stream whose readers needed its records, or could not be asked, is checked again after this time."""
+RECHECKS_MAX = 12
+"""A leap makes the nodes of a cluster prove their ownership again, so the check that follows it can fail."""
 
 
 class AbsentReaders(Workload):
@@ -54,10 +58,15 @@ class AbsentReaders(Workload):
                 self._turn(reader)
 
     def end_month(self) -> None:
+        """The default age must have deleted the history that no absent reader needs."""
         self.plain.check()
-        for reader in self.readers:
-            if not reader.is_away and reader.input.unneeded_since < self.clock.now - HOUR:
-                reader.input.check()
+        released = [reader.input for reader in self.readers if not reader.is_away]
+        for _ in range(RECHECKS_MAX):
+            if not any(stream.overdue() for stream in released):
+                break
+            self.deployment.pass_time(RECHECK_SECONDS)
+        for stream in released:
+            stream.check()
 
     def finish(self) -> None:
         """Ends all absences. The tables and views must then delete all of their history, and keep their rows."""
@@ -66,9 +75,8 @@ class AbsentReaders(Workload):
                 self._turn(reader)
         for _ in range(DEFAULT_HISTORY_DAYS * 2):
             self.deployment.pass_time(20 * HOUR)
-        self.plain.check()
+        self.end_month()
         for stream in *self.tables, *self.views:
-            stream.check()
             assert (stream.read(), row_ids(self.admin, stream.name)) == ([], stream.values.keys())
 
     def _turn(self, reader: Reader) -> None:
@@ -80,7 +88,7 @@ class AbsentReaders(Workload):
             if reader.input.needed and reader.input not in self.views:
                 body = {"before": str(max(reader.input.needed) + 1)}
                 self.admin.expect_force_required("POST", f"{reader.input.path}/shards/0:trim", body)
-            reader.input.needed, reader.input.unneeded_since = set(), self.clock.now
+            reader.input.needed = set()
             reader.come_back()
             reader.check()
         self.turns[reader] = self.clock.now + self.rng.uniform(*(AWAY_DAYS if reader.is_away else PRESENT_DAYS)) * DAY

@@ -43,7 +43,6 @@ class RetainedStream:
         self._times: dict[int, float] = {}
         self.needed: set[int] = set()
         """The IDs that a reader has not processed, which a default age must keep."""
-        self.unneeded_since = 0.0
 
     @classmethod
     def create(cls, deployment: Deployment, name: str, days: int | None = None, **settings: Any) -> Self:
@@ -72,9 +71,10 @@ class RetainedStream:
         assert not lost, f"{self.name} has lost records"
         return values
 
-    def check(self) -> None:
+    def overdue(self) -> set[int]:
         """Retention deletes whole ranges of records, and keeps a record at most an eighth longer than the limit."""
-        lag_seconds = (self.days or 0) * DAY / 8 + HOUR
-        until(lambda: {value["id"] for value in self.read()} - self.younger_than(lag_seconds),
-              f"retention to delete the expired records of {self.name}", accept=lambda expired: not expired,
+        return {value["id"] for value in self.read()} - self.younger_than((self.days or 0) * DAY / 8 + HOUR)
+
+    def check(self) -> None:
+        until(self.overdue, f"retention to delete the expired records of {self.name}", accept=lambda ids: not ids,
               interval=0.5, seconds=WAIT_SECONDS)
