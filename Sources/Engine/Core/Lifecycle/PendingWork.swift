@@ -149,9 +149,9 @@ package struct PendingWorkCall: Sendable {
         PeerResponse.done {
           $0.writePeer(work.records)
           $0.writePeer(work.isInProgress ? 1 : 0)
-          guard let neededFrom = work.neededFrom else { return }
+          guard work.position != nil || work.neededFrom != nil else { return }
           $0.writePeer(list: work.position ?? []) { $0.writePeer($1) }
-          $0.writePeer(list: neededFrom) { $0.writePeer($1) }
+          $0.writePeer(list: work.neededFrom ?? []) { $0.writePeer($1) }
         }
       }
       executor.execute { reply(response ?? PeerResponse.elsewhere()) }

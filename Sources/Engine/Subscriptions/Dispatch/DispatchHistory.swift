@@ -63,6 +63,18 @@ struct DispatchHistory: Sendable, Equatable {
     failed[replay.shardIndex].subtract(replay.only ?? OffsetRanges(replay.floor..<end))
   }
 
+  /// Counts the failed records, except those that were dismissed and then deleted, because no replay can remove them.
+  /// - Parameter dismissed: The value of `total` at the last dismissal.
+  func countFailed(earliest: [Offset], dismissed: Int) -> Int {
+    let all = failed.reduce(0) { $0 + $1.count }
+    guard dismissed > 0, (0...deadLetters.count).contains(total - dismissed) else { return all }
+    var accepted = zip(failed, earliest).map { $0.clamped(to: .zero..<$1) }
+    for entry in deadLetters.suffix(total - dismissed) where entry.shardIndex < accepted.count {
+      accepted[entry.shardIndex].subtract(OffsetRanges(entry.offset..<entry.offset + 1))
+    }
+    return accepted.reduce(all) { $0 - $1.count }
+  }
+
   func failed(inShard shardIndex: Int, within offsets: Range<Offset>) -> OffsetRanges {
     guard failed.indices.contains(shardIndex) else { return OffsetRanges() }
     return failed[shardIndex].clamped(to: offsets)

@@ -43,7 +43,9 @@ package final class StatsPublisher {
   }
 
   private func countFailures(in history: DispatchHistory) {
-    let count = history.failed.reduce(0) { $0 + $1.count }
+    let shards = owner.engine?.source(of: owner.subscription)?.shards ?? []
+    let count = history.countFailed(
+      earliest: shards.map(\.earliest), dismissed: owner.subscription.spec.dismissed.failed)
     failures = history.deadLetters.last.flatMap { last in
       count == 0 ? nil : .init(count: count, lastAt: last.at, wasLastDropped: last.serial == nil)
     }

@@ -58,7 +58,7 @@ final class UpstreamWait {
       reply: executor.confine { [self] (summary: QuerySummary?) in
         let hasCaughtUp = summary?.position?.hasReached(tails) == true
         let isStopped =
-          current.spec.isPaused || summary?.state == .failed
+          current.spec.isPaused && summary?.isLoading == false || summary?.state == .failed
           || summary?.state == .backoff && delay > .milliseconds(50)
         guard let summary, hasCaughtUp || isStopped else {
           return retry(after: delay) { [self] in
