@@ -178,6 +178,26 @@ struct KeyRegistryTests {
   }
 
   @Test(arguments: seeds(4))
+  func `a log keeps its recent keys, and its allowance for a day longer`(seed: UInt64) {
+    var random = Random(seed: seed)
+    var (log, times, now) = (KeyLog(), [Int64](), Int64(0))
+    for number in 0..<UInt64(5000) {
+      now += Int64(random.below(random.oneIn(500) ? 60_000 : 3))
+      let use = KeyUse(
+        digest: one, offsets: Offset(number)..<Offset(number + 1), timestamp: at(now))
+      "k\(number)".withKeyBytes { log.append($0, use) }
+      times.append(now)
+      guard random.oneIn(200) else { continue }
+      let allowance = random.below(1000)
+      log.expire(before: at(now - 600), allowance: allowance)
+      times = times.enumerated().filter { index, time in
+        time >= now - 600 || index >= times.count - allowance && time >= now - 600 - 86_400
+      }.map(\.element)
+      #expect(log.numbers.map { log[$0].timestamp } == times.map(at))
+    }
+  }
+
+  @Test(arguments: seeds(4))
   func `the latest use of each recovered key is found in any shard`(seed: UInt64) {
     var random = Random(seed: seed)
     var logs = [KeyLog](repeating: KeyLog(), count: 1 + random.below(5))

@@ -213,7 +213,7 @@ struct ShardCoreTests {
     #expect(again == Appended(offsets: range(1, 3), isDuplicate: false))
   }
 
-  @Test func `an idempotency key returns the original result for ten minutes`() throws {
+  @Test func `an idempotency key returns the original result for a day`() throws {
     let core = core()
     let first = try core.place(draft(key: "k"))
     #expect(throws: AppendError.idempotencyInProgress) { try core.place(draft(key: "k")) }
@@ -222,10 +222,8 @@ struct ShardCoreTests {
     #expect(throws: AppendError.idempotencyMismatch) {
       try core.place(draft(key: "k", digest: 2))
     }
-    let nine = Timestamp(milliseconds: noon.milliseconds + 9 * 60_000)
-    let eleven = Timestamp(milliseconds: noon.milliseconds + 11 * 60_000)
-    #expect(try core.place(draft(key: "k"), now: nine).isDuplicate)
-    #expect(try core.place(draft(key: "k"), now: eleven).isDuplicate == false)
+    #expect(try core.place(draft(key: "k"), now: noon + .seconds(24 * 3600)).isDuplicate)
+    #expect(try core.place(draft(key: "k"), now: noon + .seconds(25 * 3600)).isDuplicate == false)
   }
 
   @Test func `a key that was reused after it expired is recovered with its latest offsets`()

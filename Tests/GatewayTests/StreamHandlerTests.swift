@@ -16,7 +16,7 @@ struct StreamHandlerTests {
       #expect(created.status == 201)
       #expect(created.headers["location"] == path)
       #expect(created.json["shards"] == 4)
-      #expect(created.json["retention"] == ["age": "7d", "bytes": nil])
+      #expect(created.json["retention"] == ["age": nil, "bytes": nil])
       #expect(created.json["labels"] == ["team": "a"])
       let tag = try #require(created.headers["etag"])
 

@@ -127,10 +127,11 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
 
   /// Feeds disordered events in random batches, with rebuilds in between, and checks the rejections.
   /// - Parameter isLate: Called once for each event, in the order in which its stream is read.
+  /// - Parameter missesSome: Whether the event can belong to something that has closed. Called before `isLate`.
   /// - Returns: The events with valid times in the order in which a statement sees them, and the output.
   private func feed(
     _ definition: ContinuousDefinition, _ random: inout Random,
-    isLate: (Arrival) -> Bool
+    missesSome: (Arrival) -> Bool, isLate: (Arrival) -> Bool
   ) throws -> (arrivals: [Arrival], output: [String]) {
     let driver = try Driver(definition)
     let streams = Set(driver.inputs.map(\.stream)).sorted()
@@ -159,8 +160,9 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
       for event in events.sorted(by: { ($0.shard, $0.id) < ($1.shard, $1.id) }) {
         guard let time = event.time, time != futureTime else { continue }
         var arrival = Arrival(event: event, time: time, watermark: watermark)
+        let isPartlyLate = missesSome(arrival)
         arrival.isLate = isLate(arrival)
-        if arrival.isLate { expected[.late, default: 0] += 1 }
+        if arrival.isLate || isPartlyLate { expected[.late, default: 0] += 1 }
         arrivals.append(arrival)
       }
       var batches: [ContinuousStep.Batch] = []
@@ -201,6 +203,8 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     let (arrivals, output) = try feed(
       query(sql, window: .fixed(sizeMilliseconds: size, everyMilliseconds: every)), &random
     ) { arrival in
+      starts.contains { ($0..<$0 + size).contains(arrival.time) && $0 + size <= arrival.watermark }
+    } isLate: { arrival in
       !starts.contains { ($0..<$0 + size).contains(arrival.time) && $0 + size > arrival.watermark }
     }
     let expected = starts.compactMap { start -> String? in
@@ -226,7 +230,21 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     typealias Session = (start: Int64, end: Int64, group: Int, events: [Arrival])
     var sessions: [Session] = []
     // An event merges with the open sessions that it overlaps, and is late if the result has already closed.
+    var doubtfulBefore = Int64.min
     let (_, output) = try feed(definition, &random) { arrival in
+      let own = sessions.filter { $0.group == arrival.event.user % groups }
+      let open = own.filter { $0.end > arrival.watermark }
+      let isOutside =
+        arrival.time < arrival.watermark
+        && !open.contains { ($0.start..<$0.end).contains(arrival.time) }
+      let isAccepted =
+        arrival.time + gap > arrival.watermark || open.contains { $0.start < arrival.time + gap }
+      if isOutside, isAccepted { doubtfulBefore = arrival.watermark }
+      let isReported = isOutside || arrival.time < doubtfulBefore
+      let closed = own.filter { $0.end <= arrival.watermark }
+      #expect(isReported || !closed.contains { ($0.start..<$0.end).contains(arrival.time) })
+      return isReported
+    } isLate: { arrival in
       let own: Session = (arrival.time, arrival.time + gap, arrival.event.user % groups, [arrival])
       func merges(_ other: Session) -> Bool {
         other.group == own.group && other.end > arrival.watermark
@@ -262,6 +280,8 @@ private func interval(_ table: String, of stream: String? = nil, _ before: Int64
     let form = Int(seed % 3)
     let definition = query(statements[form], joins: [interval("b", of: stream, before, after)])
     let (arrivals, output) = try feed(definition, &random) { arrival in
+      arrival.event.stream == stream && arrival.time < arrival.watermark
+    } isLate: { arrival in
       let lastSourceTime = arrival.event.stream == "a" ? arrival.time : arrival.time + before
       return lastSourceTime + after < arrival.watermark
     }

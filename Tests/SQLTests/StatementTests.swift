@@ -204,7 +204,9 @@ import Wire
     _ = try host.query(
       "SELECT -5 \"=a\", '-5' b, '-5+1' c, ' =1' d, '@x,\"' e, '' f, NULL g, json_array(1,2) h",
       .csv)
-    #expect(host.output == "'=a,b,c,d,e,f,g,h\r\n-5,-5,'-5+1,' =1,\"'@x,\"\"\",\"\",,\"[1,2]\"\r\n")
+    #expect(
+      host.output
+        == "'=a,b,c,d,e,f,g,h\r\n-5,\"-5\",'-5+1,\"' =1\",\"'@x,\"\"\",\"\",,\"[1,2]\"\r\n")
     _ = try host.query("SELECT NULL a", .csv)
     #expect(host.output == "a\r\n\"\"\r\n")
   }

@@ -8,7 +8,8 @@ import Testing
   @Test(arguments: [
     ("plain", "plain"), ("", "\"\""), ("a;b", "\"a;b\""), ("a\"b\"", "\"a\"\"b\"\"\""),
     ("-5", "-5"),
-    ("-5+1", "'-5+1"), (" =1", "' =1"), ("＝1", "'＝1"), ("Ａ", "Ａ"), (" \nx", "\"' \nx\""),
+    ("-5+1", "'-5+1"), (" =1", "\"' =1\""), ("'=1", "''=1"), ("'a", "'a"), ("＝1", "'＝1"),
+    ("Ａ", "Ａ"), (" \nx", "\"' \nx\""),
     ("\u{1}@x", "\"'\u{1}@x\""),
   ])
   func `a CSV cell is quoted where necessary and never starts a formula`(text: String, cell: String)

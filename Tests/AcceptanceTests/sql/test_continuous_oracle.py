@@ -179,7 +179,7 @@ def sessions(records, gap):
     Returns the sessions, the IDs of the records that are late or overlap a closed session, and the IDs of those that
     the server can suspect of that, because it forgets closed sessions.
     """
-    found, missed, suspected = [], set(), set()
+    found, missed, suspected, doubtful_before = [], set(), set(), float("-inf")
     for record in records:
         time, watermark = record["ts"], record["watermark"]
         near = [
@@ -188,8 +188,10 @@ def sessions(records, gap):
         overlapping = [session for session in near if session[-1]["ts"] + gap > watermark]
         if overlapping != near or not overlapping and time + gap <= watermark:
             missed.add(record["id"])
-        is_covered = any(first["ts"] <= time and first["id"] not in suspected for first, *_ in overlapping)
-        if time < watermark and not is_covered:
+        is_outside = time < watermark and not any(first["ts"] <= time for first, *_ in overlapping)
+        if is_outside and (overlapping or time + gap > watermark):
+            doubtful_before = watermark
+        if is_outside or time < doubtful_before:
             suspected.add(record["id"])
         if overlapping or time + gap > watermark:
             found = [session for session in found if session not in overlapping]

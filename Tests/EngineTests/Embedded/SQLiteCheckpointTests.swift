@@ -29,6 +29,38 @@ import Wire
     }
   }
 
+  @Test func `keys beyond their minimum time stay for a day, as far as the allowance goes`() throws
+  {
+    let directory = TemporaryDirectory()
+    let store = try SQLiteCheckpoint(path: "\(directory.path)/checkpoint.db")
+    defer { store.close() }
+    let (busy, quiet) = (ShardID(1), ShardID(2))
+    func commit(_ counts: [(ShardID, Range<UInt64>)], atHour hour: Int64) throws {
+      var change = CheckpointChange()
+      let now = Timestamp(milliseconds: hour * 3_600_000)
+      change.keysSince = now.earlier(by: .seconds(660))
+      change.stamps = counts.flatMap { shard, offsets in
+        offsets.map {
+          (
+            shard,
+            StampedRange(
+              extras: .key("k\($0)"), offsets: Offset($0)..<Offset($0 + 1), timestamp: now)
+          )
+        }
+      }
+      try store.commit(change)
+    }
+    func count(_ shard: ShardID) throws -> Int {
+      try store.keys(of: shard, before: Offset(1 << 40)).count
+    }
+    try commit([(busy, 0..<1000), (quiet, 0..<2)], atHour: 1)
+    try commit([(busy, 1000..<102_000)], atHour: 2)
+    try commit([], atHour: 24)
+    #expect(try [count(busy), count(quiet)] == [101_000, 2])
+    try commit([], atHour: 27)
+    #expect(try [count(busy), count(quiet)] == [0, 0])
+  }
+
   @Test func `an incomplete schema is treated as a new store`() throws {
     let directory = TemporaryDirectory()
     let path = "\(directory.path)/checkpoint.db"
