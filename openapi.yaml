@@ -3646,8 +3646,8 @@ paths:
         `replace`, in `overwrite` mode, or from a source stream with `mirror`. A reset also clears the problems
         `copy_differs`, `records_missed` and `records_dropped`, unless the table can still have such rows.
 
-        The request requires `force=true` if a source would append its records again to a stream that has records and is
-        not a table, or if a destination in the mode `append` has delivered records. `replace=true` requires it if the
+        The request requires `force=true` if a source would append its records again to a stream that has had records and
+        is not a table, or if a destination in the mode `append` has delivered records. `replace=true` requires it if the
         input has been trimmed and is not a table.
       parameters:
         - $ref: "#/components/parameters/force"
@@ -6835,9 +6835,9 @@ components:
           required: [age, bytes]
         default_retention:
           description: |
-            Present and true while a table or the stream of a view has its default `retention.age`. That age never deletes
-            a record that a subscription, destination, query or view has not processed, or that has failed and is neither
-            replayed nor dismissed. Setting `retention.age` ends this protection. This field is not a setting.
+            Present and true while a table, a view or `_webhook_events` has its default `retention.age`. That age never
+            deletes a record that a subscription, destination, query or view has not processed, or that has failed and is
+            neither replayed nor dismissed. Setting `retention.age` ends this protection. This field is not a setting.
           type: boolean
         labels:
           type: object
