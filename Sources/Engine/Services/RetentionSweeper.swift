@@ -65,21 +65,18 @@ package struct RetentionSweeper: Sendable {
     var opened = 0
     for shard in stream.shards
     where shard.executor === lane && !shard.isRemoved && engine.home(of: shard) == .here {
-      var policy = stream.spec.retention.share(of: stream.shards.count)
-      let chosen = Retention(age: stream.chosenAge, bytes: policy.bytes)
-      if policy != chosen, holds.ends.withLock({ $0[shard.id] != nil }) { policy = chosen }
-      guard expired(shard, policy, engine) != nil else { continue }
+      guard let due = expired(shard, of: stream, engine),
+        due.chosen > shard.earliest || holds.ends.withLock({ $0[shard.id] == nil })
+      else { continue }
       let owner = engine.owner(of: shard)
       if engine.isClustered, !owner.isOpen { opened += 1 }
-      owner.whenOpen { [policy] result in
+      owner.whenOpen { result in
         // What the store knew of a closed shard may have been outdated.
-        guard result.failure == nil, let before = expired(shard, policy, engine) else { return }
+        guard result.failure == nil, let due = expired(shard, of: stream, engine) else { return }
         engine.findTrimLimit(of: shard, in: stream, on: lane) { limit in
-          let before = min(before, limit)
-          let certain = policy == chosen ? before : expired(shard, chosen, engine) ?? .zero
-          trim(shard, before: min(before, certain), engine)
-          if before > max(certain, shard.earliest) {
-            trimUnneeded(shard, of: stream, before: before, engine)
+          trim(shard, before: min(due.chosen, limit), engine)
+          if min(due.all, limit) > max(due.chosen, shard.earliest) {
+            trimUnneeded(shard, of: stream, before: min(due.all, limit), engine)
           }
         }
       }
@@ -111,11 +108,22 @@ package struct RetentionSweeper: Sendable {
     }
   }
 
-  private func expired(_ shard: Shard, _ policy: Retention, _ engine: Engine) -> Offset? {
-    let now = engine.clock.retentionTime(forAge: policy.age)
-    return engine.services.log.expired(shard.id, policy: policy, now: now).flatMap {
-      $0 > shard.earliest ? $0 : nil
+  /// Returns the end of the expired records, and of those that a request's limits delete even if a reader needs them.
+  private func expired(_ shard: Shard, of stream: Stream, _ engine: Engine)
+    -> (all: Offset, chosen: Offset)?
+  {
+    let policy = stream.spec.retention.share(of: stream.shards.count)
+    let (log, now) = (engine.services.log, engine.clock.retentionTime(forAge: policy.age))
+    var chosen: Offset?
+    if stream.hasDefaultAge {
+      let size = policy.bytes.map { Retention(age: nil, bytes: $0) }
+      chosen = size.flatMap { log.expired(shard.id, policy: $0, now: now) } ?? .zero
     }
+    // This call must be the last, because the log sizes its segments by the last policy that it was given.
+    guard let all = log.expired(shard.id, policy: policy, now: now), all > shard.earliest else {
+      return nil
+    }
+    return (all, chosen ?? all)
   }
 }
 
