@@ -19,7 +19,7 @@ SWIFT_BUILD := TERM=dumb GLIBC_TUNABLES=$(MALLOC) swift build -c release -Xswift
 # The compiler's hashing and self-checks cost 4% of a first build and do not change its output.
 RELEASE := $(SWIFT_BUILD) --static-swift-stdlib -Xswiftc -enforce-exclusivity=unchecked -Xcc -ffile-prefix-map=$(CURDIR)=. \
   $(addprefix -Xswiftc -Xfrontend -Xswiftc ,-disable-incremental-llvm-codegen -disable-llvm-verify -sil-verify-none)
-# Package.swift leaves Millrace's own modules unoptimized for MILLRACE_DEV (decision 034). The dependencies keep their assertions.
+# Package.swift leaves Millrace's own modules unoptimized for MILLRACE_DEV (docs/design/server.md). The dependencies keep their assertions.
 # The compiler writes macro expansions to a fixed folder in TMPDIR, or into the checkout if another user owns that folder.
 DEV := mkdir -p .build/dev/tmp && TMPDIR="$(CURDIR)/.build/dev/tmp" MILLRACE_DEV=1 $(SWIFT_BUILD) --scratch-path .build/dev \
   $(addprefix -Xswiftc ,-assert-config Debug -index-ignore-system-modules -use-ld=lld -Xfrontend -disable-llvm-verify)

@@ -3,7 +3,7 @@
 // modules.
 import PackageDescription
 
-/// Set by `make dev` and `make test`, which optimize only the dependencies (docs/decisions/034-modules.md).
+/// Set by `make dev` and `make test`, which optimize only the dependencies (docs/design/server.md#modules).
 let isDevelopment = Context.environment["MILLRACE_DEV"] == "1"
 
 /// Without the second flag, another compiler process would check each module's declarations again.

@@ -345,7 +345,7 @@ def check_orphans(house):
                 linked.add(os.path.normpath(os.path.join(os.path.dirname(name), target)))
     for name in house.files:
         if name.startswith("docs/") and name.endswith(".md") and name not in linked:
-            yield f"{name}: no page links to it; list it in docs/README.md or docs/decisions/README.md"
+            yield f"{name}: no page links to it; list it in docs/README.md or docs/design/README.md"
 
 
 RULES = [

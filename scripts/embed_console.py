@@ -10,7 +10,7 @@ CLIENT = ROOT / "clients/typescript/millrace.js"
 TABLE = ROOT / "Sources/System/CDocuments/documents.c"
 SERVED_SUFFIXES = (".html", ".css", ".js", ".svg")
 CODEMIRROR = pathlib.Path("/usr/share/javascript/codemirror")
-"""Where Debian's libjs-codemirror installs the SQL editor's library (decision 022)."""
+"""Where Debian's libjs-codemirror installs the SQL editor's library (docs/design/operations.md#the-web-console)."""
 CODEMIRROR_FILES = ("lib/codemirror.js", "lib/codemirror.css", "addon/hint/show-hint.js")
 
 HEAD = """\

@@ -5,7 +5,7 @@ import Wire
 /// With keys, packets are sealed with AES-256-GCM, which prevents reading, tampering and forgery. Each process derives
 /// a session key from the shared key, so a counter is a sufficient nonce (RFC 5116 §3.2). Without keys, a checksum and
 /// the cluster ID protect against accidents but not against attackers.
-/// - SeeAlso: `Codec` for the format, and docs/decisions/010-membership.md for the reasons.
+/// - SeeAlso: `Codec` for the format, and docs/design/cluster.md#membership for the reasons.
 package struct Envelope: Sendable {
   static let labelBytesMax = 255
   static let tagBytes = AES256GCM.tagBytes

@@ -3,7 +3,7 @@ import NIOCore
 import Wire
 
 /// SWIM (Das, Gupta, Motivala, DSN 2002) with Lifeguard (Dadgar, Phillips, Currey, DSN 2018) and the additions in
-/// docs/decisions/010-membership.md. It performs no I/O. Each input may append actions, which the caller runs in order.
+/// docs/design/cluster.md. It performs no I/O. Each input may append actions, which the caller runs in order.
 ///
 /// There are two clocks. `clock` is the caller's time and is used in records. `now` excludes the time in which the
 /// process was stalled (`StallClock`) and is used for all timeouts.

@@ -2,7 +2,7 @@
 import Wire
 
 /// A delivery key starts with a line feed, so a client cannot send one in an `Idempotency-Key` header.
-/// - SeeAlso: docs/decisions/026-inboxes.md
+/// - SeeAlso: docs/design/appends.md#inboxes
 package enum DeliveryKey {
   /// How much longer than other idempotency keys a delivery key is kept.
   package static let extraRetention = Duration.seconds(3 * 86_400)

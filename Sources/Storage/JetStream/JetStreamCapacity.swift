@@ -1,7 +1,7 @@
 // Measures the usage of the NATS limits, and holds back or rejects records before a limit is reached.
 //
 // At its storage limit NATS rejects every write, and a full server cannot lead a stream. The catalog could then not
-// record a deletion, so the limit must never be reached (docs/decisions/012-jetstream.md).
+// record a deletion, so the limit must never be reached (docs/design/cluster.md#logs-in-nats).
 import StorageCore
 import Synchronization
 import Wire

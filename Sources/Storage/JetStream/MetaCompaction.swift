@@ -1,4 +1,4 @@
-// Purges the catalog's tombstones in rounds, so that deleted names stop using space (decision 044).
+// Purges the catalog's tombstones in rounds, so that deleted names stop using space (docs/design/cluster.md#pools).
 import NIOCore
 import StorageCore
 import Wire

@@ -1,6 +1,6 @@
 // The interface through which the cluster's stores use NATS JetStream: message logs with conditional appends.
 //
-// `JetStreamLogs` and the simulator implement it. docs/decisions/012-jetstream.md describes how the servers behave.
+// `JetStreamLogs` and the simulator implement it. docs/design/cluster.md#logs-in-nats describes how the servers behave.
 import NIOCore
 import StorageCore
 import Wire

@@ -1,7 +1,7 @@
 // The state machine that writes a shard's log, one message at a time, each with the frames queued in the meantime.
 //
 // Each append is conditional on the last sequence number, so the message at the next number shows whether it succeeded.
-// Pipelining would let a fenced owner's late messages match again (docs/decisions/012-jetstream.md).
+// Pipelining would let a fenced owner's late messages match again (docs/design/cluster.md#logs-in-nats).
 import NIOCore
 import StorageCore
 import Wire

@@ -2,7 +2,7 @@
 //
 // A shard's owner uploads durable frames as an object, commits it in the shard's `TierEntry`, and later trims the inner
 // log. A crash or a former owner can leave only uncommitted objects, so the bucket needs no conditional writes. See
-// docs/decisions/045-tiering.md.
+// docs/design/tiering.md#one-tier-above-both-stores.
 import StorageCore
 import Synchronization
 import Wire

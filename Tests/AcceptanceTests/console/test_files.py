@@ -32,7 +32,7 @@ def test_every_file_is_in_the_table():
 
 
 def test_every_file_is_served_and_each_page_is_within_its_budget(server):
-    """Decision 022 explains the budgets."""
+    """docs/design/operations.md#the-web-console explains the budgets."""
     sizes = {}
     for name, source in embed_console.served_files().items():
         path = DOCUMENTS.get(name, f"/console/assets/{name}")

@@ -26,7 +26,8 @@ Files = dict[str, str]
 def read_manual(repository: Path = ROOT) -> Files:
     """Raises `releases.Unavailable` if the repository lacks the release's commit."""
     commit = releases.RELEASES[releases.LAST]
-    paths = ["README.md", "docs/*.md", "examples", ":!docs/dev", ":!docs/decisions"]
+    # `docs/decisions` exists only in the commits of releases up to 0.4.0.
+    paths = ["README.md", "docs/*.md", "examples", ":!docs/dev", ":!docs/design", ":!docs/decisions"]
     archive = subprocess.run(["git", "archive", commit, *paths], cwd=repository, capture_output=True)
     if archive.returncode != 0:
         raise releases.Unavailable(

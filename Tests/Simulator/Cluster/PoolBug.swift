@@ -1,4 +1,4 @@
-// Bugs that each break one fencing rule of pools (docs/decisions/044-pooled-logs.md), planted in the simulated servers.
+// Bugs that each break one fencing rule of pools (docs/design/cluster.md#pools), planted in the simulated servers.
 import Engine
 
 package enum PoolBug: String, CaseIterable, Codable, Sendable {

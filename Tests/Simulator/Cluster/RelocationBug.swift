@@ -1,4 +1,4 @@
-// Bugs that each break one rule of relocations (docs/decisions/055-relocation.md), planted in the simulated servers.
+// Bugs that each break one rule of relocations (docs/design/erasure.md#relocation), planted in the simulated servers.
 import Engine
 import NIOCore
 import Wire

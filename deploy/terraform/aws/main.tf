@@ -2,7 +2,7 @@
 # The module ../node configures each machine.
 #
 # `ignore_changes` with a postcondition marks a value that is fixed at creation: `self` keeps the value from the state,
-# and the plan fails if a variable differs from it. See docs/decisions/021-terraform-fixed-values.md.
+# and the plan fails if a variable differs from it. See docs/design/operations.md#terraform.
 
 data "aws_region" "here" {}
 

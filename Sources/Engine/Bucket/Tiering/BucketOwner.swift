@@ -1,7 +1,7 @@
 // Establishes a store's identity in its bucket, and puts the guards before its requests.
 //
 // A change passes the claim, which stops a clone, then the fences, which stop a replaced store, and then the marker,
-// which detects a wrong bucket. See docs/decisions/045-tiering.md.
+// which detects a wrong bucket. See docs/design/tiering.md#ownership-of-a-bucket.
 import Engine
 import Wire
 

@@ -5,7 +5,7 @@ import Synchronization
 import Wire
 
 /// A starting process at first only watches the claim. If the process runs on a clone, its original renews the
-/// claim meanwhile, so the clone is the copy that stops. See docs/decisions/045-tiering.md.
+/// claim meanwhile, so the clone is the copy that stops. See docs/design/tiering.md#ownership-of-a-bucket.
 final class ClaimKeeper: Sendable {
   private struct State {
     /// Whether the last successful comparison found no other catalog's claim.

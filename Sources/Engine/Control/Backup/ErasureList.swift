@@ -1,4 +1,4 @@
-// Keeps a catalog entry for each erasure, so that a restore can repeat it. See docs/decisions/056-erasure-list.md.
+// Keeps a catalog entry for each erasure, so that a restore can repeat it. See docs/design/erasure.md#the-erasure-list.
 import Synchronization
 import Wire
 

@@ -38,7 +38,7 @@ extension ErasureOrigin {
 }
 
 /// The outcome of applying a list. Repeating a replay is harmless, even after a failure.
-/// - SeeAlso: docs/decisions/056-erasure-list.md
+/// - SeeAlso: docs/design/erasure.md#the-erasure-list
 package struct ErasureReplay: Sendable {
   /// A table, view or query.
   struct Reader: Sendable {

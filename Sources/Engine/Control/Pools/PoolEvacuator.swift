@@ -1,4 +1,4 @@
-// Moves this node's shards out of the pools that erasures have retired (docs/decisions/055-relocation.md).
+// Moves this node's shards out of the pools that erasures have retired (docs/design/erasure.md#relocation).
 import Wire
 
 /// Every node has one. It sends no requests until the cluster has relocated a shard.

@@ -2,7 +2,7 @@
 import Wire
 
 /// Invariants: `steps` is in order of time and has at most `stepsMax` elements. Each step exceeds `Timestamp.skewMax`.
-/// - SeeAlso: docs/decisions/016-clock-steps.md
+/// - SeeAlso: docs/design/storage.md#clock-steps
 struct ClockSteps {
   private struct Step {
     /// Positive if the clock moved forward.

@@ -4,7 +4,7 @@ import Wire
 /// A shard's own table deduplicates retries, but cannot detect that a key was used for records in another shard. In a
 /// multi-shard stream, each key is therefore hashed to a coordinator shard, where a request claims it before appending.
 /// The registry is not stored: the frames carry the key and digest, and it is rebuilt from all shards after a restart.
-/// - SeeAlso: docs/decisions/007-idempotency-keys.md
+/// - SeeAlso: docs/design/appends.md#idempotency-keys
 struct KeyRegistry: Sendable {
   private struct Claim {
     var digest: BodyDigest

@@ -22,7 +22,7 @@ struct WaitingRequest: Sendable {
 ///
 /// The evidence is what the shards remember for deduplication, so it survives restarts and is available on every node.
 /// Requests that do not wait cost nothing.
-/// - SeeAlso: docs/decisions/018-shared-sequences.md
+/// - SeeAlso: docs/design/appends.md#one-counter-for-several-streams
 package final class SharedSequences: Sendable {
   private struct Use: Sendable {
     var stream: String

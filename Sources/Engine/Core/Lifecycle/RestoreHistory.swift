@@ -7,7 +7,7 @@ import Wire
 /// therefore carries the ID of that restore in place of the stream's incarnation.
 ///
 /// Invariants: there are at most `restoresMax` restores, and each has one tail per shard.
-/// - SeeAlso: docs/decisions/017-restores.md
+/// - SeeAlso: docs/design/tiering.md#restores
 package struct RestoreHistory: Sendable, Equatable {
   private struct Restore: Equatable {
     /// Allocated like a shard ID, so that it differs from every incarnation.

@@ -8,7 +8,7 @@ import Wire
 /// last record was appended, and is valid only if every later start found that record.
 ///
 /// Invariant: the IDs increase, and the last one belongs to this process.
-/// - SeeAlso: docs/decisions/017-restores.md
+/// - SeeAlso: docs/design/tiering.md#restores
 package struct StartHistory: Sendable, Equatable {
   private struct Start: Equatable {
     var id: UInt64

@@ -2,7 +2,7 @@
 import NIOCore
 import Wire
 
-/// See docs/decisions/053-state-erasure.md.
+/// See docs/design/erasure.md#erasure-in-a-state.
 ///
 /// Invariant: the IDs in `recent` followed by those in `pending` increase. Only pending erasures have keys.
 package struct StateErasures: Sendable, Equatable {

@@ -1,7 +1,7 @@
 // Finds the stream that a request of the Durable Streams protocol (revision 82f9963) names.
 //
 // The protocol is a second front end on ordinary streams of one shard. Its handlers only translate headers and offsets:
-// `Appender`, `PageReader` and `TailReader` do the work. See docs/decisions/031-durable-streams.md.
+// `Appender`, `PageReader` and `TailReader` do the work. See docs/design/reads.md#the-durable-streams-protocol.
 import Wire
 
 extension Rights {

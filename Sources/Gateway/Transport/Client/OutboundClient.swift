@@ -6,7 +6,7 @@ import Synchronization
 import Wire
 
 /// Safe to call from any thread. Every address is checked against the egress policy before it is connected to.
-/// - SeeAlso: docs/decisions/009-libcurl.md
+/// - SeeAlso: docs/design/subscriptions.md#outbound-requests
 package final class OutboundClient: Sendable {
   package typealias Reply = @Sendable (Result<OutboundAnswer, OutboundFailure>) -> Void
 

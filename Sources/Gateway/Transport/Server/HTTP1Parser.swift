@@ -36,7 +36,7 @@ package enum HTTP1Event: Sendable {
 ///
 /// The events do not depend on how the input is split. The parser buffers nothing, so the caller must pass unconsumed
 /// bytes again, followed by any new input.
-/// - SeeAlso: docs/decisions/003-http1-parser.md
+/// - SeeAlso: docs/design/server.md#the-http11-parser
 package struct HTTP1Parser: Sendable {
   enum State: Sendable {
     case requestLine

@@ -1,6 +1,6 @@
 // Rewrites the forms for which SQLite 3.40 gives a wrong result, and later versions give the right one.
 //
-// Each rule keeps the meaning of the statement. See docs/decisions/024-sql.md for how the forms were found.
+// Each rule keeps the meaning of the statement. See docs/design/sql.md for how the forms were found.
 
 extension StatementRewriter {
   func avoidDefects(in select: Select) {

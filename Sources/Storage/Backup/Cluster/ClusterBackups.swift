@@ -1,4 +1,4 @@
-// Takes an online backup of a cluster, in the same format as a single server's (docs/decisions/047-cluster-backups.md).
+// Takes an online backup of a cluster, in the same format as a single server's (docs/design/tiering.md).
 import Glibc
 import NIOCore
 import Synchronization

@@ -1,4 +1,4 @@
-// The Engine's interface to a store that erases bytes by copying shards (docs/decisions/055-relocation.md).
+// The Engine's interface to a store that erases bytes by copying shards (docs/design/erasure.md#relocation).
 import Wire
 
 package protocol RelocatingStore: Sendable {

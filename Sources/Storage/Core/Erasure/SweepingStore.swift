@@ -1,4 +1,4 @@
-// The interface for removing the bytes of deleted shards from a store (docs/decisions/054-cascade.md).
+// The interface for removing the bytes of deleted shards from a store (docs/design/erasure.md#cascades).
 import Wire
 
 package protocol SweepingStore {

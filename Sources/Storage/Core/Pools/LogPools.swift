@@ -1,4 +1,4 @@
-// The Engine's interface to pools, the logs that small shards share (docs/decisions/044-pooled-logs.md).
+// The Engine's interface to pools, the logs that small shards share (docs/design/cluster.md#pools).
 import Wire
 
 /// A store that can keep shards in pools.

@@ -6,7 +6,7 @@ import Wire
 /// Limits the rate of a blocking job while any lane is committing. Thread-safe.
 ///
 /// The limit grows with the rate at which the lane's log fills, so checkpoints keep up with any load.
-/// - SeeAlso: docs/decisions/057-pacing.md
+/// - SeeAlso: docs/design/storage.md#pacing
 package final class Pacer: Sendable {
   /// What the pacers of a store have in common, because they use one disk.
   final class Clock: Sendable {

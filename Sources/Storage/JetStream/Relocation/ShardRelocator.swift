@@ -1,7 +1,7 @@
 // Removes records from the files of NATS, by copying their shard to a new log and deleting the old one.
 //
 // NATS keeps the bytes of purged messages in its files, and frees them only with their stream. Each job starts from
-// what is stored, so it also completes or undoes the work of an owner that crashed (docs/decisions/055-relocation.md).
+// what is stored, so it also completes or undoes the work of an owner that crashed (docs/design/erasure.md#relocation).
 import StorageCore
 import Wire
 

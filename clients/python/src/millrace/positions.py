@@ -1,4 +1,4 @@
-"""Derives the position of each record from the offset ranges in an append response. See docs/decisions/019."""
+"""Derives the position of each record from the offset ranges in an append response. See docs/design/appends.md."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 {{/* Plans the changes to PersistentVolumeClaims. A volume cannot shrink, so a size in a release's manifest would make a
 rollback fail once the volume has grown. The Job in prepare.yaml therefore creates and expands the claims
-(docs/decisions/020-helm-state.md).
+(docs/design/operations.md#helm).
 
 A plan is JSON with `steps` for files/volumes.sh and `notes` for the user. A step has an `action`, a `name` and a `body`. */}}
 

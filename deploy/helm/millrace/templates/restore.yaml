@@ -48,7 +48,7 @@ A request that is in the StatefulSet without a permit was completed, or was put 
 {{- end }}
 
 {{- /* The server restores only while the ConfigMap `restore-permit` names its request. Only the last hook before an install
-or upgrade grants the permit, so no stored manifest can start a restore (docs/decisions/020-helm-state.md). */}}
+or upgrade grants the permit, so no stored manifest can start a restore (docs/design/operations.md#helm). */}}
 {{- if and (include "millrace.isConnected" .) (not .Values.cluster.enabled) }}
 {{- $permit := include "millrace.restorePermit" . }}
 {{- $revokeOn := "pre-rollback,post-install,post-upgrade" }}

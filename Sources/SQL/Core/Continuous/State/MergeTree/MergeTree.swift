@@ -1,4 +1,4 @@
-// A log-structured merge tree for one large keyspace of a state file. See docs/decisions/050-large-state.md.
+// A log-structured merge tree for one large keyspace of a state file. See docs/design/sql.md#large-state.
 import NIOCore
 import Wire
 
