@@ -137,9 +137,9 @@ def test_the_stream_and_view_commands_work_on_a_table(server, tmp_path, name):
     for key, value in values.items():
         server.request("POST", f"/v1/streams/{name}/records", json.dumps(value, indent=1).encode(),
                        headers={"Record-Key": key, "Content-Type": "application/json"})
-    assert rows(cli, name, "--fresh") == list(values.values())
+    assert rows(cli, name, "--fresh", "--no-include-key") == list(values.values())
     listed = cli.run("views", "rows", name, "--csv")
-    assert listed.output.splitlines() == ["x,y,z,_value", "1,2,,", "4,,3,", ",,,5"]
+    assert listed.output.splitlines() == ["_key,x,y,z,_value", "a,1,2,,", "b,4,,3,", "c,,,,5"]
     assert listed.error.count("had been trimmed") == 1
     assert "had been trimmed" in cli.run("views", "get", name, "trimmed", code=3).error
     shown = json.loads(cli.run("streams", "show", name, "--json").output)
