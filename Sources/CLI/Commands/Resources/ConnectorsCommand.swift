@@ -24,6 +24,7 @@ struct ConnectorsCommand: ParsableCommand {
       ActionCommand<PauseConnector>.self, ActionCommand<ResumeConnector>.self,
       ActionCommand<RestartConnector>.self, ConnectorsReset.self,
       ActionCommand<DismissConnector>.self, ConnectorsInstall.self,
+      ConnectorsSearch.self, ConnectorsUpgrade.self,
       ConnectorsState.self, ConnectorsLogs.self, ConnectorsTypes.self, ConnectorsType.self,
       ConnectorsCheck.self, ConnectorsDiscover.self,
     ], defaultSubcommand: ConnectorsList.self)
