@@ -1,41 +1,39 @@
 """`millrace connectors install`, and the default directory of connector types."""
 
 import json
-import os
 import pathlib
 import signal
 import subprocess
 import sys
-import zipfile
 
 import pytest
 
+from support.connector_registry import SPEC, Registry, write_wheel
 from support.connectors import ODD, ConnectorServer
 from support.polling import until
 from support.server import BINARY, ROOT
 
 INSTALLER = [sys.executable, ROOT / "connectors/install.py"]
-SPEC = f"print({json.dumps({'type': 'SPEC', 'spec': {'connectionSpecification': {}}})!r})"
+
+
+@pytest.fixture
+def registry(tmp_path_factory):
+    with Registry(tmp_path_factory.mktemp("registry")) as registry:
+        yield registry
+
+
+@pytest.fixture
+def install(registry):
+    def run(*arguments, **options):
+        return registry.run("install", *arguments, **{"MILLRACE_CONNECTORS": "", **options}).stderr
+
+    return run
 
 
 def wheel(directory, body=SPEC, python=">=3"):
     """Writes a package whose command `source-small` runs `body`."""
-    path = directory / "small-1.0-py3-none-any.whl"
-    metadata = {"METADATA": f"Metadata-Version: 2.1\nName: small\nVersion: 1.0\nRequires-Python: {python}\n",
-                "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n", "RECORD": "",
-                "entry_points.txt": "[console_scripts]\nhelper = small:other\nsource-small = small:main\n"}
-    with zipfile.ZipFile(path, "w") as archive:
-        archive.writestr("small.py", f"import os, sys, time\ndef main():\n    {body}\n")
-        for name, text in metadata.items():
-            archive.writestr(f"small-1.0.dist-info/{name}", text)
-    return path
-
-
-def install(*arguments, code=0, command=INSTALLER, **variables):
-    done = subprocess.run([*command, *arguments], capture_output=True, text=True, umask=0o077, env={
-        **os.environ, "PIP_NO_INDEX": "1", "MILLRACE_CONNECTOR_SOURCES": str(ROOT / "connectors"), **variables})
-    assert done.returncode == code, done.stderr
-    return done.stderr
+    return write_wheel(directory, "small", "1.0", {"small.py": f"import os, sys, time\ndef main():\n    {body}\n"},
+                       "helper = small:other\nsource-small = small:main\n", python)
 
 
 def environments(types):
@@ -50,12 +48,12 @@ def earlier_environment(types, name, owner="source-small"):
     return str(path / "bin/source-small")
 
 
-def test_a_running_server_runs_a_newly_installed_connector(tmp_path):
+def test_a_running_server_runs_a_newly_installed_connector(install, tmp_path):
     package = wheel(tmp_path, f"os.execv({ODD[0]!r}, {ODD!r} + ['source'] + sys.argv[1:])")
     with ConnectorServer(tmp_path / "server", kinds=()) as server:
         types, config = server.directory / "types", tmp_path / "config.json"
         config.write_text(json.dumps({"connectors": str(types)}))
-        install(package, "--name", "numbers", "--config", config, command=[BINARY, "connectors", "install"])
+        install(package, "--name", "numbers", "--config", config, command=[BINARY, "connectors"])
         until(lambda: server.get("/v1/connector_types/numbers").status == 200)
         server.connect("load", "numbers", {"behaviour": "count", "count": 3}, schedule="once",
                        streams=[{"name": "numbers", "stream": "numbers"}])
@@ -64,7 +62,7 @@ def test_a_running_server_runs_a_newly_installed_connector(tmp_path):
         assert [path for path in types.rglob("*") if not path.stat().st_mode & 0o004] == []
 
 
-def test_an_upgrade_keeps_the_settings_and_the_environments_that_are_in_use(tmp_path):
+def test_an_upgrade_keeps_the_settings_and_the_environments_that_are_in_use(install, tmp_path):
     current, running, _ = (earlier_environment(tmp_path, f"env-{name}") for name in ("current", "running", "obsolete"))
     earlier_environment(tmp_path, "env-other", owner="source-other")
     earlier_environment(tmp_path, "env-incomplete", owner=None)
@@ -84,22 +82,23 @@ def test_an_upgrade_keeps_the_settings_and_the_environments_that_are_in_use(tmp_
 
 @pytest.mark.parametrize("package, message", [({"body": "print('{}')"}, "no valid SPEC"),
                                               ({"python": "<3.5"}, "does not support Python")])
-def test_a_failed_upgrade_changes_nothing(tmp_path, package, message):
+def test_a_failed_upgrade_changes_nothing(install, tmp_path, package, message):
     file = tmp_path / "source-small.json"
     file.write_text(before := json.dumps({"command": [earlier_environment(tmp_path, "env-current")]}))
     assert message in install(wheel(tmp_path, **package), "--connectors", tmp_path, code=1)
     assert file.read_text() == before and environments(tmp_path) == {"env-current"}
 
 
-def test_an_interrupted_installation_is_removed(tmp_path):
-    with subprocess.Popen([*INSTALLER, wheel(tmp_path, "time.sleep(600)"), "--connectors", tmp_path]) as process:
+def test_an_interrupted_installation_is_removed(registry, tmp_path):
+    with subprocess.Popen([*INSTALLER, wheel(tmp_path, "time.sleep(600)"), "--connectors", tmp_path],
+                          env=registry.variables) as process:
         until(lambda: environments(tmp_path))
         process.send_signal(signal.SIGTERM)
     assert process.returncode == 130 and not environments(tmp_path) and not list(tmp_path.glob("*.json"))
 
 
 @pytest.mark.parametrize("version, message", [("3.8.1", "3.8 is not supported"), ("3.12.1", "install python3.12-venv")])
-def test_an_unusable_interpreter_gives_the_next_step(tmp_path, version, message):
+def test_an_unusable_interpreter_gives_the_next_step(install, tmp_path, version, message):
     python = tmp_path / "python"
     python.write_text(f"#!/bin/sh\necho Python {version}; echo ensurepip is not available; exit 1\n")
     python.chmod(0o755)
@@ -107,8 +106,10 @@ def test_an_unusable_interpreter_gives_the_next_step(tmp_path, version, message)
     assert message in error and "--python" in error
 
 
-@pytest.mark.parametrize("arguments", [[], [""], ["source-postgress"], ["source-mysql==1"], ["a", "--name", "../a"]])
-def test_invalid_arguments_are_rejected_before_any_change(tmp_path, arguments):
+@pytest.mark.parametrize("arguments", [
+    [], [""], ["source-postgress"], ["source-mysql==1"], ["a", "--name", "../a"], ["source_a"], ["source-a>=1"],
+    ["source-a==../1"], ["source-mysql", "--image"], ["a", "--cdk", "7.0.0"], ["a", "--registry", "registry.json"]])
+def test_invalid_arguments_are_rejected_before_any_change(install, tmp_path, arguments):
     install(*arguments, "--connectors", tmp_path, code=64)
     assert not list(tmp_path.iterdir())
 
@@ -116,7 +117,7 @@ def test_invalid_arguments_are_rejected_before_any_change(tmp_path, arguments):
 @pytest.mark.long
 @pytest.mark.parametrize("connector, name", [("destination-postgres", "destination-postgres"),
                                              ("airbyte-source-faker==6.2.0", "source-faker")])
-def test_real_connectors_are_installed(tmp_path, connector, name):
+def test_real_connectors_are_installed(install, tmp_path, connector, name):
     with ConnectorServer(tmp_path / "server", kinds=()) as server:
         install(connector, "--connectors", server.directory / "types", PIP_NO_INDEX="0")
         until(lambda: server.get(f"/v1/connector_types/{name}").status == 200)
