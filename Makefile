@@ -24,7 +24,8 @@ RELEASE := $(SWIFT_BUILD) --static-swift-stdlib -Xswiftc -enforce-exclusivity=un
 DEV := mkdir -p .build/dev/tmp && TMPDIR="$(CURDIR)/.build/dev/tmp" MILLRACE_DEV=1 $(SWIFT_BUILD) --scratch-path .build/dev \
   $(addprefix -Xswiftc ,-assert-config Debug -index-ignore-system-modules -use-ld=lld -Xfrontend -disable-llvm-verify)
 MILLRACE := .build/release/millrace
-SERVE = mkdir -p .connectors/types && exec deploy/packages/with-connectors .connectors/types $(1) serve --data $(DATA) --listen $(LISTEN)
+SERVE = mkdir -p .connectors/types && exec deploy/packages/with-connectors --prepare scripts/default-connectors.sh \
+  .connectors/types $(1) serve --data $(DATA) --listen $(LISTEN)
 
 ifeq ($(origin TEST),command line)
 ifneq ($(filter test test-ci test-long,$(MAKECMDGOALS)),)

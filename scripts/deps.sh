@@ -4,6 +4,7 @@
 #
 # Usage: scripts/deps.sh LEVEL
 #   build          Libraries and tools for compiling. `python` adds Python, and `package` adds the packaging tools.
+#   venv           Only Python and its module venv, which the default connectors of `make run` need.
 #   test           Everything for `make test`, including .venv with Tests/requirements.txt.
 #   ci             Adds a browser, linters, the packaging tools and Tests/requirements-ci.txt.
 #   nats, cluster  Only nats-server, which goes into .nats unless .venv has it or NATS_SERVER names it.
@@ -58,7 +59,8 @@ ci=(
 case $level in
   build) needed=("${build[@]}") ;;
   python) needed=("${build[@]}" "${python[@]}") ;;
-  package) needed=("${build[@]}" "${python[@]}" "${package[@]}") ;;
+  venv) needed=("${venv[@]}") ;;
+  package) needed=("${build[@]}" "${venv[@]}" "${package[@]}") ;;
   release) needed=("${build[@]}" "${venv[@]}" "${package[@]}" "npm program npm") ;;
   test) needed=("${tests[@]}") ;;
   ci) needed=("${ci[@]}") ;;
@@ -79,7 +81,7 @@ case $level in
     ) ;;
   *)
     echo "usage: scripts/deps.sh" \
-      "build|python|package|release|test|ci|nats|cluster|proxies|connectors|images|pictures|syslog-ng" >&2
+      "build|python|venv|package|release|test|ci|nats|cluster|proxies|connectors|images|pictures|syslog-ng" >&2
     exit 64 ;;
 esac
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import os
 import pathlib
 import re
 import shlex
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tarfile
@@ -19,6 +21,7 @@ from debian import ROOT, Debian, tree
 
 LOAD = pathlib.Path(__file__).with_name("load.py")
 DEBIANS = ["bookworm", "trixie"]
+DEFAULT_TYPES = ["source-mysql", "source-postgres"]
 GLIBC = ["lib64/ld-linux*", "lib/ld-linux*", "usr/lib/*-linux-gnu/lib[cm].so.6", "usr/lib/*-linux-gnu/libresolv.so.2"]
 URL = "http://127.0.0.1:8420"
 # Nobody answers there; it goes on trying while this looks.
@@ -180,8 +183,65 @@ def test_both_packages_contain_the_connectors(packages: dict[str, pathlib.Path],
         archive.extractall(tmp_path)
     assert (tmp_path / "etc/millrace/connectors").is_dir()
     for program in (tmp_path / "usr/bin/millrace", next(tmp_path.glob("millrace-*/millrace"))):
-        done = subprocess.run([program, "connectors", "install", "source-unknown"], capture_output=True, text=True)
-        assert done.returncode == 64 and "destination-sqlite" in done.stderr
+        with socket.socket() as refusing:
+            refusing.bind(("127.0.0.1", 0))
+            variables = {"PATH": os.environ["PATH"],
+                         "MILLRACE_CONNECTOR_REGISTRY": f"http://127.0.0.1:{refusing.getsockname()[1]}"}
+            for arguments, code in ((["install", "destination-sqlite==1"], 64), (["search", "sqlite"], 69),
+                                    (["upgrade", "destination-sqlite", "--connectors", tmp_path], 64)):
+                done = subprocess.run(
+                    [program, "connectors", *arguments], capture_output=True, text=True, env=variables)
+                assert done.returncode == code and "destination-sqlite" in done.stdout + done.stderr
+    assert not list(tmp_path.rglob("__pycache__"))
+    for directory in (tmp_path / "usr/share/millrace/connectors", next(tmp_path.glob("millrace-*/connectors"))):
+        for name in DEFAULT_TYPES:
+            assert json.loads(subprocess.check_output([directory / "bin" / name, "spec"]))["type"] == "SPEC"
+
+
+def test_the_archive_serves_with_the_default_types(packages: dict[str, pathlib.Path], tmp_path: pathlib.Path) -> None:
+    subprocess.run(["tar", "xzf", packages["archive"], "-C", tmp_path], check=True)
+    [archive] = tmp_path.iterdir()
+    settings = json.loads(subprocess.check_output([archive / "serve", "--print-config"], env={"PATH": os.defpath}))
+    assert settings["connectors"] == str(archive / "types")
+    for name in DEFAULT_TYPES:
+        [program] = json.loads((archive / f"types/{name}.json").read_text())["command"]
+        assert os.access(archive / "types" / program, os.X_OK)
+
+
+def test_the_default_types_yield_to_the_operators_changes(tmp_path: pathlib.Path) -> None:
+    def types_after(action: str) -> dict[str, str]:
+        subprocess.run([ROOT / "deploy/packages/default-types", action, tmp_path], check=True)
+        return {file.stem: file.read_text() for file in tmp_path.glob("*.json")}
+
+    (tmp_path / "source-mysql.json").write_text("own")
+    added = types_after("add")
+    assert added["source-mysql"] == "own" and json.loads(added["source-postgres"])["command"]
+    assert types_after("remove") == {"source-mysql": "own"}
+    assert types_after("add") == added
+    (tmp_path / "source-postgres.json").unlink()
+    assert types_after("add") == types_after("remove") == types_after("add") == {"source-mysql": "own"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", DEBIANS)
+def test_the_service_captures_a_database_without_an_earlier_step(
+        packages: dict[str, pathlib.Path], machine: Callable[[str], Debian], release: str) -> None:
+    empty = machine(release)
+    empty.place(packages["deb"], "root/millrace.deb")
+    empty.before("apt-get update; "
+                 "apt-get install --download-only --yes --no-install-recommends /root/millrace.deb postgresql")
+    with empty as debian:
+        def execute(*statements: str) -> None:
+            debian.run(shlex.join(["runuser", "-u", "postgres", "--", "psql", *(f"-c{text}" for text in statements)]))
+
+        debian.run("LANG=C.UTF-8 apt-get install --yes --no-install-recommends /root/millrace.deb postgresql")
+        debian.wait("systemctl is-active millrace && pg_isready")
+        execute("ALTER SYSTEM SET wal_level = logical", "ALTER USER postgres PASSWORD 'secret'",
+                "CREATE TABLE loaves (name text PRIMARY KEY)", "INSERT INTO loaves VALUES ('rye')")
+        debian.run("systemctl restart 'postgresql@*'; millrace capture postgres://postgres:secret@127.0.0.1/postgres")
+        execute("INSERT INTO loaves VALUES ('oat')")
+        debian.wait("""millrace sql --json 'SELECT count(*) AS loaves FROM loaves' | grep '"loaves":2'""")
+        assert "connectionSpecification" in debian.run("/usr/share/millrace/connectors/bin/source-mysql spec")
 
 
 def test_nothing_names_where_it_was_built(packages: dict[str, pathlib.Path], tmp_path: pathlib.Path) -> None:
