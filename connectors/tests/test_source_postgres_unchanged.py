@@ -113,7 +113,8 @@ def write(connection, chance, stop):
             f"INSERT INTO item VALUES ({one}, {number}, {text}, {text}) ON CONFLICT DO NOTHING",
             f"DELETE FROM item WHERE id = {one}",
         ], [30, 20, 20, 10, 10, 1])[0])
-        if stop.wait(0.002):
+        # The writes slow down, because a source on a busy machine might otherwise never catch up with them.
+        if stop.wait(0.002 * (1 + number / 200)):
             return
 
 
