@@ -3393,7 +3393,7 @@ paths:
                 required: [status, message]
                 properties:
                   status: { enum: [succeeded, failed] }
-                  message: { description: The reason why the check failed., type: [string, "null"] }
+                  message: { description: "The reason why the check failed, or what a successful one has found.", type: [string, "null"] }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "415": { $ref: "#/components/responses/Problem" }
@@ -3472,7 +3472,8 @@ paths:
       summary: Create a connector
       description: |
         Creates the connector if it does not exist. A source requires `streams`, and a destination requires a single
-        `stream`. The Millrace streams that they refer to must exist.
+        `stream`. The Millrace streams that they refer to must exist, unless `create` or `table` is set. A `mode` that the
+        destination does not support is rejected.
 
         A new connector starts immediately: its program checks the configuration and then runs. Use
         [Get a connector](#/paths/~1v1~1connectors~1{connector}/get) to see the result.
@@ -3481,6 +3482,8 @@ paths:
         with the current settings and changes nothing. It returns 200 if they match, or 409 `exists_differently` with
         the names of the fields that differ.
       parameters:
+        - $ref: "#/components/parameters/createSourceStreams"
+        - $ref: "#/components/parameters/createSourceTables"
         - name: If-None-Match
           in: header
           description: Set to `*` to fail with 412 `already_exists` if the resource already exists.
@@ -3555,6 +3558,8 @@ paths:
 
         If the change affects the current run, the server stops that run and starts a new one from the last checkpoint.
       parameters:
+        - $ref: "#/components/parameters/createSourceStreams"
+        - $ref: "#/components/parameters/createSourceTables"
         - $ref: "#/components/parameters/ifMatchConnector"
       requestBody:
         required: false
@@ -3588,12 +3593,17 @@ paths:
       description: |
         Deletes the connector, its checkpoints and its logs. Records that it has already transferred are not affected.
         The server signals the connector program to stop, and kills it if it is still running after ten seconds.
+
+        A PostgreSQL source first drops its replication slot. If it cannot, the request returns 409 `force_required`,
+        and the source continues.
       parameters:
+        - $ref: "#/components/parameters/force"
         - $ref: "#/components/parameters/ifMatchConnector"
       responses:
         "204": { description: The connector was deleted. }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
+        "409": { $ref: "#/components/responses/Problem" }
         "412": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
 
@@ -5288,6 +5298,18 @@ components:
         Set to `true` to accept that the request discards the only copy of some data, or duplicates output. Otherwise such
         a request changes nothing and returns 409 `force_required`, whose `detail` lists every consequence.
       schema: { type: boolean, default: false }
+    createSourceStreams:
+      name: create
+      in: query
+      description: |
+        Set to `true` to create the missing streams of a source, which requires `streams:create` or `streams:manage` for
+        them. They remain if the request then fails, and when the source is deleted.
+      schema: { type: boolean }
+    createSourceTables:
+      name: table
+      in: query
+      description: Set to `true` to create the missing streams of a source as tables. The existing ones must be tables.
+      schema: { type: boolean, default: false }
     connector:
       name: connector
       in: path
@@ -6839,6 +6861,11 @@ components:
             deletes a record that a subscription, destination, query or view has not processed, or that has failed and is
             neither replayed nor dismissed. Setting `retention.age` ends this protection. This field is not a setting.
           type: boolean
+        captured_by:
+          description: |
+            Present if an included database source is the only writer of this table. Appends then get 403, because the
+            table would differ from the database's. This field is not a setting.
+          $ref: "#/components/schemas/Name"
         labels:
           type: object
           additionalProperties: { type: string }
@@ -8294,10 +8321,14 @@ components:
             because its filter raised an error.
           $ref: "#/components/schemas/UInt64"
         filtered_records:
-          description: The number of records that a destination skipped because they did not match `where`.
+          description: |
+            The number of records that a destination skipped because they did not match `where`, or that a source sent
+            although its stream had the same or a later version of the row.
           $ref: "#/components/schemas/UInt64"
         repaired_records:
-          description: The number of records from a source that were invalid JSON and were repaired, for example by replacing `NaN` with `null`.
+          description: |
+            The number of records from a source that were invalid JSON and were repaired, for example by replacing `NaN`
+            with `null`, or in which the source has nulled or truncated a field.
           $ref: "#/components/schemas/UInt64"
         lag:
           description: For a running destination, the number of records that it has not yet confirmed.

@@ -1,4 +1,5 @@
 // Determines from earlier runs' checkpoints where to resume, and which frames still have to be copied to their targets.
+import EngineCore
 import NIOCore
 import Wire
 
@@ -11,6 +12,11 @@ package struct CheckpointRecovery {
   /// The settings generation of the latest commit.
   private(set) var generation: UInt64 = 0
   private var newest: ByteBuffer?
+  /// The position that patches refer to, which is that of the last complete checkpoint without records.
+  private var base: ByteBuffer?
+  /// The offset of that checkpoint. The journal is needed from there, unless it ends with a group.
+  package private(set) var baseOffset = Offset.zero
+  private var lacksBase = false
   private var finishedRun: RunCheckpoint.Finished?
   /// When the latest commit became durable, or nil if there is none.
   package private(set) var committedAt: Timestamp?
@@ -37,6 +43,9 @@ package struct CheckpointRecovery {
       } else {
         // All earlier groups had been copied when this checkpoint was written.
         group = []
+        if entry.checkpoint.patch == nil {
+          (base, baseOffset) = (entry.checkpoint.position, entry.offsets.lowerBound)
+        }
       }
       add(entry)
       journalEnd = entry.offsets.upperBound
@@ -55,8 +64,18 @@ package struct CheckpointRecovery {
     committedAt = entry.timestamp
     commit = checkpoint.commit
     generation = checkpoint.generation
-    newest = checkpoint.position
+    newest = checkpoint.position ?? base.flatMap { checkpoint.patch?.applied(to: $0) }
+    lacksBase = checkpoint.patch != nil && newest == nil
     finishedRun = checkpoint.finished
+  }
+
+  /// Returns an error if the position of `generation` is a patch whose base is missing. Starting without a position
+  /// would duplicate every record.
+  func corruption(in generation: UInt64) -> LogError? {
+    guard lacksBase, self.generation == generation else { return nil }
+    return .lost(
+      "the connector's journal lacks a part of its checkpoint; reset the connector to start from "
+        + "the beginning")
   }
 
   /// Returns the last run if it completed successfully and belongs to `generation`.

@@ -6,6 +6,7 @@ import Wire
 ///
 ///     {"commit":"12","generation":"0","part":"0","of":"2","target":"71","sequence":"5","place":…}
 ///     {"commit":"12","generation":"0","began":"1767225600000","ended":"1767225660000","repeats":"1","place":…}
+///     {"commit":"13","generation":"0","patch":"8216392019283746,112,160022,MUEz"}
 package struct RunCheckpoint: Equatable {
   /// Identifies one frame of a group. A group is written to the journal first and then copied to its target shards.
   package struct Part: Equatable {
@@ -42,6 +43,8 @@ package struct RunCheckpoint: Equatable {
   /// The position to resume from, as JSON: a source's states or a sink's offsets. In a group, only the last part has
   /// it.
   package var position: ByteBuffer?
+  /// Takes the place of `position`.
+  var patch: PositionPatch? = nil
 
   package init(
     commit: UInt64, generation: UInt64, part: Part? = nil, finished: Finished? = nil,
@@ -88,6 +91,7 @@ extension RunCheckpoint {
       buffer.writeStaticString(",\"place\":")
       buffer.writeImmutableBuffer(position)
     }
+    if let patch { buffer.writeString(",\"patch\":\"\(patch.text)\"") }
     buffer.writeStaticString("}")
     return buffer
   }
@@ -98,15 +102,17 @@ extension RunCheckpoint {
       guard (try? JSONScanner.value(bytes)) != nil else { return nil }
       var numbers: [String: UInt64] = [:]
       var position: ByteBuffer?
+      var patch: PositionPatch??
       JSONScanner.forEachMember(in: bytes) { name, range in
         let value = UnsafeRawBufferPointer(rebasing: bytes[range])
         if name == "place" { position = ByteBuffer(bytes: value) }
+        if name == "patch" { patch = .some(value.asText.flatMap { PositionPatch($0) }) }
         numbers[name] = value.asText.flatMap { UInt64($0) }
         return true
       }
-      guard let commit = numbers["commit"], let generation = numbers["generation"] else {
-        return nil
-      }
+      guard let commit = numbers["commit"], let generation = numbers["generation"],
+        patch != .some(nil)
+      else { return nil }
       var part: Part?
       if let index = numbers["part"] {
         guard let count = numbers["of"], let target = numbers["target"],
@@ -123,8 +129,10 @@ extension RunCheckpoint {
           ended: Timestamp(milliseconds: Int64(clamping: ended)),
           isRepeating: numbers["repeats"] == 1)
       }
-      return RunCheckpoint(
+      var checkpoint = RunCheckpoint(
         commit: commit, generation: generation, part: part, finished: finished, position: position)
+      checkpoint.patch = patch ?? nil
+      return checkpoint
     }
     guard let read else { return nil }
     self = read

@@ -170,6 +170,7 @@ package final class RunOpener {
   }
 
   private func copyMissing() {
+    if let error = recovery.corruption(in: generation) { return reply(.failure(.read(error))) }
     var sequences = positions.mapValues(\.sequence)
     let missing = recovery.missing { sequences[$0] }
     for entry in recovery.group {

@@ -36,12 +36,17 @@ package final class SourceWriter {
   private var sequences: [ShardID: UInt64]
   private var queue = Queue(groupBytesMax: SourceWriter.groupBytesMax)
   private let allowsDirectCommits: Bool
-  private var positions: [UInt64: ByteBuffer] = [:]
+  private var positions: [UInt64: (states: ByteBuffer, label: Int)] = [:]
+  private var base = PositionBase()
   package private(set) var lastCommit: UInt64
   /// The latest durable commit and the source's position after it.
   private var durable: (commit: UInt64, position: ByteBuffer?)
   /// A state that arrived after the last commit and has no records.
-  private var stateWithoutRecords: ByteBuffer?
+  private var stateWithoutRecords: (states: ByteBuffer, label: Int)?
+  /// The label of the position in `durable`.
+  private var label = 0
+  /// The label of the latest position that a crash would not lose.
+  package private(set) var durableLabel = 0
   /// Whether `durable` holds a state without records, which becomes durable only when it is journaled.
   private var hasUnjournaledState = false
   private var isJournaled = true
@@ -86,16 +91,20 @@ package final class SourceWriter {
   package func end(of shard: Shard) -> Offset { max(shard.tail, appenders[shard.id]?.end ?? .zero) }
 
   /// Commits `frames` together with `states`, the position to resume from. Commits become durable in call order.
-  /// - Parameter needsJournal: Whether the position must be in the journal before readers can see the frames.
-  package func commit(_ frames: [TargetFrame], _ states: ByteBuffer, needsJournal: Bool = false) {
+  /// - Parameters:
+  ///   - label: Becomes `durableLabel`. It must not decrease.
+  ///   - needsJournal: Whether the position must be in the journal before readers can see the frames.
+  package func commit(
+    _ frames: [TargetFrame], _ states: ByteBuffer, label: Int = 0, needsJournal: Bool = false
+  ) {
     guard !hasFailed else { return }
     guard !frames.isEmpty else {
-      stateWithoutRecords = states
+      stateWithoutRecords = (states, label)
       return settleIfIdle()
     }
     stateWithoutRecords = nil
     lastCommit += 1
-    positions[lastCommit] = states
+    positions[lastCommit] = (states, label)
     queue.add(
       Queue.Commit(
         frames: frames.map { ($0.shard, $0, $0.builder.valuesBytes) }, number: lastCommit,
@@ -122,6 +131,11 @@ package final class SourceWriter {
     }
   }
 
+  /// A query's journal is retained for its state, and a node of an earlier version would take a patch for no position.
+  private var usesPatches: Bool {
+    !journal.owner.keepsState && engine.catalog.layout.version == StoreFormat.latest
+  }
+
   private func nextSequence(in shard: ShardID) -> UInt64 {
     let next = (sequences[shard] ?? 0) + 1
     sequences[shard] = next
@@ -139,7 +153,8 @@ package final class SourceWriter {
 
   private func appendDirectly(_ commit: Queue.Commit) {
     var frame = commit.frames[0].frame
-    let checkpoint = journal.checkpoint(commit.number, position: positions[commit.number])
+    var checkpoint = journal.checkpoint(commit.number, position: positions[commit.number]?.states)
+    base.shorten(&checkpoint)
     let sequence = nextSequence(in: frame.shard)
     let records = frame.builder.count
     let draft = frame.builder.finish(sequence: sequence, annex: checkpoint.encoded)
@@ -163,13 +178,18 @@ package final class SourceWriter {
     let count = frames.count
     let stateParts = frames.prefix { $0.shard == journal.owner.journal.id }.count
     var written: [Range<Offset>] = []
+    let position = positions[number]?.states
+    base.beginGroup(bytes: frames.reduce(0) { $0 + $1.builder.byteCount })
+    let needsBase = !base.isEmpty
     for index in frames.indices {
       let shard = frames[index].shard
       let part = RunCheckpoint.Part(
         index: UInt64(index), count: UInt64(count), target: shard,
         sequence: index < stateParts ? 0 : nextSequence(in: shard), previous: previous)
-      let checkpoint = journal.checkpoint(
-        number, part: part, position: index == count - 1 ? positions[number] : nil)
+      var checkpoint = journal.checkpoint(
+        number, part: part, position: index == count - 1 ? position : nil)
+      base.shorten(&checkpoint)
+      base.addToGroup(checkpoint)
       journal.append(&frames[index].builder, checkpoint) { [self] result in
         switch result {
         case .failure(let error): fail(CheckpointFailure(error))
@@ -181,6 +201,7 @@ package final class SourceWriter {
           let (start, end) = (written[0].lowerBound, appended.offsets.upperBound)
           copy((written.dropFirst(stateParts).first?.lowerBound ?? end)..<end, []) { [self] in
             guard !hasFailed else { return }
+            if usesPatches, !needsBase, base.isEmpty { journal.retain(from: nil) }
             journal.completed(start..<end, lastFrameAt: appended.offsets.lowerBound)
             finished(commits, records: records)
           }
@@ -230,7 +251,9 @@ package final class SourceWriter {
   private func finished(_ commits: [Queue.Commit], records: Int) {
     guard !hasFailed, let last = commits.last else { return }
     queue.finish(commits)
-    durable = (last.number, positions[last.number])
+    durable = (last.number, positions[last.number]?.states)
+    label = positions[last.number]?.label ?? label
+    durableLabel = label
     for commit in commits { positions[commit.number] = nil }
     (isJournaled, isCopying) = (false, false)
     for then in exchange(&afterCopy, with: []) { then() }
@@ -241,10 +264,9 @@ package final class SourceWriter {
 
   private func settleIfIdle() {
     guard queue.isIdle, !isJournaling, !hasFailed else { return }
-    if let position = stateWithoutRecords {
-      stateWithoutRecords = nil
-      if durable.position != position {
-        durable.position = position
+    if let state = stateWithoutRecords.take() {
+      if durable.position != state.states {
+        (durable.position, label) = state
         hasUnjournaledState = true
         isJournaled = false
       }
@@ -271,14 +293,19 @@ package final class SourceWriter {
     guard !isJournaled, !isJournaling, queue.isIdle, !hasFailed else { return }
     isJournaled = true
     isJournaling = true
-    journal.append(
-      journal.checkpoint(durable.commit, finished: runFinished, position: durable.position)
-    ) {
-      [self] result in
+    var checkpoint = journal.checkpoint(
+      durable.commit, finished: runFinished, position: durable.position)
+    base.beginCheckpoint(&checkpoint)
+    journal.append(checkpoint) { [self, checkpoint, label] result in
       isJournaling = false
       if case .failure(let error) = result { return fail(CheckpointFailure(error)) }
       // If the writer was abandoned in the meantime, its owner may no longer exist.
       guard !hasFailed else { return }
+      durableLabel = max(durableLabel, label)
+      if usesPatches, checkpoint.patch == nil, case .success(let appended) = result {
+        base.adopt(checkpoint.position)
+        journal.retain(from: base.isEmpty ? nil : appended.offsets.lowerBound)
+      }
       if hasUnjournaledState {
         hasUnjournaledState = false
         committed(0, 0)

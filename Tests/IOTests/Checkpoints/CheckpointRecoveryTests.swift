@@ -37,6 +37,44 @@ struct CheckpointRecoveryTests {
     #expect(RunCheckpoint(ByteBuffer(string: #"{"commit":"1"}"#)) == nil)
   }
 
+  /// The journal is trimmed as `SourceWriter` trims it, and a crash can follow every step.
+  @Test(arguments: UInt64(0)..<20) func `patched positions are recovered`(seed: UInt64) throws {
+    var random = Random(seed: seed)
+    var (base, journal, target) = (PositionBase(), [RunJournal.Entry](), RunJournal.Entry?.none)
+    var (digits, patches) = ([UInt8](repeating: 49, count: 6000), 0)
+    for commit in UInt64(1)...200 {
+      let start = random.below(8) == 0 ? random.below(digits.count) : 100
+      let end = min(digits.count, start + random.below(random.below(20) == 0 ? 5000 : 5))
+      digits[start..<end] =
+        (0..<max(1, end - start + random.below(3) - 1)).map { _ in
+          UInt8(49 + random.below(9))
+        }[...]
+      let text = "\"\(String(decoding: digits, as: UTF8.self))\""
+      let kind = random.below(4)
+      var entry = checkpoint(commit, text, part: kind == 0 ? (0, 1, 7, commit) : nil)
+      if kind == 0 { base.beginGroup(bytes: random.below(12 << 20) + 1) }
+      if kind == 1 {
+        base.beginCheckpoint(&entry.checkpoint)
+      } else {
+        base.shorten(&entry.checkpoint)
+      }
+      entry.checkpoint = try #require(RunCheckpoint(entry.checkpoint.encoded))
+      if entry.checkpoint.patch != nil { patches += 1 }
+      if kind <= 1, base.isEmpty { journal = [] }
+      if kind == 1, base.isEmpty { base.adopt(entry.checkpoint.position) }
+      if kind <= 1 { journal.append(entry) } else { target = entry }
+      var recovery = CheckpointRecovery()
+      recovery.add(journal: journal)
+      if let target { recovery.add(target: target) }
+      #expect(position(recovery) == text && recovery.corruption(in: 0) == nil)
+      guard entry.checkpoint.patch != nil else { continue }
+      recovery = CheckpointRecovery()
+      recovery.add(journal: [checkpoint(0, "[]"), entry])
+      #expect(recovery.corruption(in: 0) != nil && recovery.corruption(in: 1) == nil)
+    }
+    #expect(patches > 20)
+  }
+
   /// Builds consecutive frames, one for each annex.
   private func chunk(_ annexes: String...) -> FrameChunk {
     let extras = FrameExtras(

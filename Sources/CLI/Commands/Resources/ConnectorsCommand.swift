@@ -13,7 +13,7 @@ struct ConnectorsCommand: ParsableCommand {
         millrace connectors install destination-postgres
         millrace connectors types
         millrace connectors create items --type source-faker \\
-          --config '{"count":100}' --read users=people --schedule once
+          --config '{"count":100}' --read users=people --create
         millrace connectors create table --type destination-postgres \\
           --config @db.json --stream people
         millrace connectors logs items --follow
@@ -135,12 +135,18 @@ struct ConnectorFlags: ParsableArguments {
   var primaryKey: [String] = []
   @Flag(help: "Sources: delete the rows of each --read stream that have vanished from the source.")
   var mirror = false
+  @Flag(help: "Sources: create the missing streams of --read.") var create = false
+  @Flag(help: "Sources: create the missing streams of --read as tables.") var table = false
   @Flag(help: "Destinations: keep a row when a later record with its key does not match --where.")
   var keepUnmatched = false
   @Option(help: ArgumentHelp("Destinations: the stream for rejected records.", valueName: "STREAM"))
   var deadLetter: String?
   @OptionGroup(title: "Filter (destinations)") var filter: FilterFlags
   @OptionGroup var extra: SettingOptions
+
+  var query: [(name: String, value: String)] {
+    (create ? [("create", "true")] : []) + (table ? [("table", "true")] : [])
+  }
 
   func body(_ more: JSONObject = [:]) throws(CommandError) -> JSONValue {
     var fields = more
@@ -197,9 +203,9 @@ struct ConnectorsCreate: ClientCommand {
   func execute() throws(CommandError) {
     let body = try fields.body(["type": .string(type)])
     try fields.filter.explainingErrors { () throws(CommandError) in
-      try response.show(
-        withConnectorTimeout(
-          ClientRequest("PUT", ClientRequest.path("connectors", name), json: body)))
+      var request = ClientRequest("PUT", ClientRequest.path("connectors", name), json: body)
+      request.query = fields.query
+      try response.show(withConnectorTimeout(request))
     }
   }
 }
@@ -216,7 +222,7 @@ struct ConnectorsChange: ClientCommand {
   func execute() throws(CommandError) {
     let path = ClientRequest.path("connectors", name)
     try fields.filter.explainingErrors { () throws(CommandError) in
-      try response.change(path, try fields.body(), timeout: .seconds(300))
+      try response.change(path, try fields.body(), query: fields.query, timeout: .seconds(300))
     }
   }
 }

@@ -135,12 +135,13 @@ extension ResponseOptions {
   }
 
   /// Applies a merge patch to a resource and shows the result.
-  func change(_ path: String, _ patch: JSONValue, timeout: Duration = .seconds(60))
-    throws(CommandError)
-  {
+  func change(
+    _ path: String, _ patch: JSONValue, query: [(name: String, value: String)] = [],
+    timeout: Duration = .seconds(60)
+  ) throws(CommandError) {
     if patch == [:] { Messages.warning("no setting was given, so nothing is changed") }
     var request = ClientRequest("PATCH", path, json: patch, isIdempotent: true)
-    request.timeout = timeout
+    (request.query, request.timeout) = (query, timeout)
     try show(request)
   }
 

@@ -87,6 +87,14 @@ extension Engine {
     }
   }
 
+  /// Returns the source that keeps a table equal to a database's. Only such a source declares its database's types.
+  package func capturer(of stream: Stream) -> Connector? {
+    guard stream.table != nil, stream.spec.columns?.hasDatabaseTypes == true,
+      writerCount(of: stream) == 1
+    else { return nil }
+    return connectors(that: .write, stream).first { $0.spec.settings["sink"] == nil }
+  }
+
   /// Returns the stream that `use` refers to, or nil if it was deleted, even if the name has been reused.
   package func stream(of use: ConnectorSpec.Use) -> Stream? {
     catalog.stream(named: use.name, incarnation: use.incarnation)

@@ -33,6 +33,8 @@ package struct StreamColumns: Sendable, Equatable {
     }
   }
 
+  var hasDatabaseTypes: Bool { properties.first { _ in true }?.1["millrace"] != nil }
+
   /// Each column's name with the source's name for its type, or else with its JSON type.
   package var types: [(name: String, type: String?)] {
     properties.map { name, schema in

@@ -7,13 +7,16 @@ enum ConnectorHandlers {
   // MARK: One connector
 
   nonisolated(nonsending) static func ensure(_ request: Request) async throws(Problem) {
-    _ = try request.query([])
+    let creation = try SourceStreamCreation(request)
     let name = try request.name()
     let createOnly = try request.createsOnly()
     var fields = try await request.document(ConnectorParser.fields)
     fields.createdBy = request.access.holder
     try request.requireStreams(of: fields)
     try await request.check(fields.filter)
+    if request.engine.connector(named: name) == nil {
+      try await creation.createStreams(of: fields, type: nil, request)
+    }
     try await respond(to: request) {
       $0.ensure(name, fields, createOnly: createOnly, at: request.runLocation, reply: $1)
     }
@@ -26,21 +29,32 @@ enum ConnectorHandlers {
   }
 
   nonisolated(nonsending) static func change(_ request: Request) async throws(Problem) {
-    _ = try request.query([])
+    let creation = try SourceStreamCreation(request)
     let connector = try request.connector()
     var fields = try await request.document(types: Request.patchTypes, ConnectorParser.fields)
     fields.createdBy = request.access.holder
     try request.requireStreams(of: fields)
     let revision = try request.expectedRevision(of: connector.version, .connector)
     try await request.check(fields.filter)
+    try await creation.createStreams(
+      of: fields, type: ConnectorSettings(connector.spec.settings)?.type, request)
     try await respond(to: request) {
       $0.change(connector, fields, ifRevision: revision, at: request.runLocation, reply: $1)
     }
   }
 
   nonisolated(nonsending) static func delete(_ request: Request) async throws(Problem) {
-    _ = try request.query([])
-    let connector = try request.connector()
+    var consequences = try Consequences(try request.query([Consequences.parameter]))
+    let (connector, connectors) = (try request.connector(), try request.connectors())
+    _ = try request.expectedRevision(of: connector.version, .connector)
+    defer { connectors.endRelease(of: connector) }
+    let obstacle: String? = await request.wait { connectors.release(connector, reply: $0) }
+    if let obstacle {
+      consequences.add(
+        "The source could not remove what it has created in its database, which may then keep its "
+          + "log until the disk is full. \(obstacle.hasSuffix(".") ? obstacle : obstacle + ".")")
+    }
+    try consequences.check()
     try await request.delete(.connector, connector.version) {
       request.engine.deleteConnector(
         connector.name, ifRevision: $0, on: request.executor, reply: $1)

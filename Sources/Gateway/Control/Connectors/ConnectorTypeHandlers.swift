@@ -38,12 +38,13 @@ enum ConnectorTypeHandlers {
   nonisolated(nonsending) static func check(_ request: Request) async throws(Problem) {
     let (name, config) = try await configuration(in: request)
     let connectors = try request.connectors()
-    let failure = try await request.call {
+    let status = try await request.call {
       connectors.check(type: name, config, at: request.runLocation, reply: $0)
     }
+    let message = status.failure?.message ?? (try? status.get())
     request.respond([
-      "status": failure == nil ? "succeeded" : "failed",
-      "message": failure.map { .string($0.message) } ?? .null,
+      "status": status.failure == nil ? "succeeded" : "failed",
+      "message": message.map(JSONValue.string) ?? .null,
     ])
   }
 

@@ -52,10 +52,13 @@ extension HealthProblem {
     }
     let lagging = HealthProblem(
       kind: .connectorLagging, severity: .warning, resource: resource, since: now,
-      message:
-        "The destination is \(count(view.lag ?? 0, "record")) behind, and has confirmed none "
-        + "for over a minute.",
-      nextStep: "\(logs) Check that its database is reachable and the table is not locked.",
+      message: connector.isSource
+        ? "The source has sent nothing for over 15 minutes."
+        : "The destination is \(count(view.lag ?? 0, "record")) behind, and has confirmed none "
+          + "for over a minute.",
+      nextStep: connector.isSource
+        ? "\(logs) If it is waiting for a rate limit, let it continue. Otherwise restart it."
+        : "\(logs) Check that its database is reachable and the table is not locked.",
       action: .restart(connector: connector.name))
     let unmatched = view.filterWarning.map {
       HealthProblem(

@@ -28,7 +28,7 @@ enum StatsHandlers {
       case .column(let column, let skipped): tokenPrefix(column) + "\(skipped + found.rows.count)"
       }
     request.respond(page, found.rows, next: found.hasMore ? next : nil, members: members) { row in
-      var document = StreamDocument.value(row.stream)
+      var document = StreamDocument.value(row.stream, in: request.engine)
       if let stats = row.stats { document["stats"] = stats.document }
       return document
     }
@@ -77,7 +77,7 @@ enum StatsHandlers {
     let stats: StreamStats = await request.wait { reply in
       request.engine.stats(of: [stream], on: request.executor) { stats, _ in reply(stats[0]) }
     }
-    var document = StreamDocument.value(stream)
+    var document = StreamDocument.value(stream, in: request.engine)
     document["stats"] = stats.document
     if stream.erasureGeneration > 0 { document["erasure_revision"] = "\(stream.erasureGeneration)" }
     request.show(document, of: .stream, stream.name, stream.version)

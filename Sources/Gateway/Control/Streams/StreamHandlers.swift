@@ -44,8 +44,9 @@ enum StreamHandlers {
     await refreshIfClosed(stream, request)
     if includesStats { return await StatsHandlers.show(stream, request) }
     let tag = StreamDocument.entityTag(of: stream)
-    // Closing does not change the ETag, which identifies the settings.
-    if !stream.isClosed, let known = request.head.headers["if-none-match"],
+    // Neither closing nor `captured_by` changes the ETag, which identifies the settings.
+    if !stream.isClosed, stream.spec.columns == nil,
+      let known = request.head.headers["if-none-match"],
       EntityTags(known).matchesWeakly(tag)
     {
       return request.respond(304, Headers([("etag", tag), ("cache-control", "no-cache")]), nil)
@@ -73,7 +74,8 @@ enum StreamHandlers {
 
   private static func show(_ stream: Stream, isCreated: Bool = false, _ request: Request) {
     request.show(
-      StreamDocument.value(stream), of: .stream, stream.name, stream.version, isCreated: isCreated,
+      StreamDocument.value(stream, in: request.engine), of: .stream, stream.name, stream.version,
+      isCreated: isCreated,
       caching: Request.noCache)
   }
 
@@ -165,7 +167,8 @@ enum StreamHandlers {
       page: request.engine.streams)
     let (shown, next) = page.cut(streams) { $0.name }
     request.respond(
-      page, shown, next: next, headers: Request.noCache, document: StreamDocument.value)
+      page, shown, next: next, headers: Request.noCache
+    ) { StreamDocument.value($0, in: request.engine) }
   }
 
   nonisolated(nonsending) static func shards(_ request: Request) async throws(Problem) {

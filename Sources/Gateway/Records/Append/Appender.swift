@@ -24,9 +24,15 @@ package struct Appender {
 
   /// Counts the request against the stream's rate limits, before any work is spent on its body.
   /// - Parameter shard: The shard for all records, or nil to partition them by key.
-  /// - Throws: `rate_limited`, or `forbidden` for the stream of a view.
+  /// - Throws: `rate_limited`, or `forbidden` for the stream of a view and for a captured table.
   package init(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
     if stream.view != nil { throw Problem(appendingToView: stream.name) }
+    if stream.table != nil, let source = request.engine.capturer(of: stream) {
+      throw Problem(
+        .forbidden,
+        "The table \"\(stream.name)\" is a copy that the source \"\(source.name)\" captures from a "
+          + "database. Change the row in that database, or remove the table from the source first.")
+    }
     try request.countAppend(to: stream)
     stream.markUsed()
     self.request = request

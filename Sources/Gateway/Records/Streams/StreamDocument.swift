@@ -13,7 +13,7 @@ package enum StreamDocument {
 
   package static func entityTag(of stream: Stream) -> String { EntityTags.tag(of: stream.version) }
 
-  package static func value(_ stream: Stream) -> JSONObject {
+  package static func value(_ stream: Stream, in engine: Engine) -> JSONObject {
     let spec = stream.spec
     var document: JSONObject = [
       "name": .string(stream.name), "incarnation": "\(stream.incarnation)",
@@ -27,6 +27,7 @@ package enum StreamDocument {
     }
     if stream.hasDefaultAge { document["default_retention"] = true }
     if stream.table != nil { document["table"] = true }
+    if let source = engine.capturer(of: stream) { document["captured_by"] = .string(source.name) }
     if let limits = LimitsDocument.value(spec.limits) { document["limits"] = limits }
     LifecycleDocument.write(stream, into: &document)
     document["created_at"] = .time(stream.createdAt)

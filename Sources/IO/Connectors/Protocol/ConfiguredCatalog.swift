@@ -56,10 +56,11 @@ package struct ConfiguredCatalog: Equatable {
   }
 
   /// Adds a source's stream.
-  /// - Returns: The source's name for the stream, and the fields that form a record's key.
+  /// - Returns: The source's name for the stream, the fields that form a record's key, and the field that orders the
+  ///   versions of a key. A change stream is already in order, and a full refresh has one version.
   package mutating func add(
     _ wanted: SourceStream, from offer: Offer
-  ) throws(CatalogMismatch) -> (name: StreamName, key: [JSONPointer]) {
+  ) throws(CatalogMismatch) -> (name: StreamName, key: [JSONPointer], cursor: JSONPointer?) {
     let (name, stream) = try offer.stream(wanted)
     let supported = stream["supported_sync_modes"]?.asTexts ?? []
     let cursor =
@@ -80,21 +81,37 @@ package struct ConfiguredCatalog: Equatable {
     }
     let key = wanted.primaryKey ?? stream["source_defined_primary_key"]?.asPaths ?? []
     add(stream, mode: mode.rawValue, cursor: cursor, key: key, destinationMode: "append")
-    return (name, key.map { JSONPointer(tokens: $0) })
+    let hasVersions =
+      mode == .incremental && !changeStreams.contains(name) && !key.isEmpty && !cursor.isEmpty
+    // Such a source ignores the cursor that it is given.
+    let own =
+      stream["source_defined_cursor"] == true ? stream["default_cursor_field"]?.asTexts : nil
+    let field = JSONPointer(tokens: own?.isEmpty == false ? own ?? cursor : cursor)
+    return (name, key.map { JSONPointer(tokens: $0) }, hasVersions ? field : nil)
   }
 
   /// The JSON Schema of the source's stream with this index.
   package func schema(at index: Int) -> JSONValue? { streams[index]["stream"]?["json_schema"] }
 
   /// Adds a destination's stream.
-  package mutating func add(_ plan: SinkPlan, generation: Int64, keepsOlder: Bool, sync: Int64) {
-    let stream: JSONObject = [
+  /// - Parameter hasCursor: Whether each record has the field `SinkEncoder.cursorField`.
+  package mutating func add(
+    _ plan: SinkPlan, hasCursor: Bool, generation: Int64, keepsOlder: Bool, sync: Int64
+  ) {
+    var stream: JSONObject = [
       "name": .string(plan.name), "namespace": plan.namespace.map { .string($0) } ?? .null,
       "json_schema": plan.schema, "supported_sync_modes": ["full_refresh", "incremental"],
       "source_defined_primary_key": .paths(plan.primaryKey),
     ]
+    let cursor = hasCursor ? [SinkEncoder.cursorField] : []
+    if hasCursor {
+      let column: JSONObject = [SinkEncoder.cursorField: ["type": "integer"]]
+      stream["json_schema"] = plan.schema.merging(["properties": .object(column)])
+      stream["default_cursor_field"] = .texts(cursor)
+    }
     add(
-      .object(stream), mode: plan.mode == .overwrite ? "full_refresh" : "incremental", cursor: [],
+      .object(stream), mode: plan.mode == .overwrite ? "full_refresh" : "incremental",
+      cursor: cursor,
       key: plan.primaryKey, destinationMode: plan.mode.rawValue, generation: generation,
       minimumGeneration: keepsOlder ? 0 : generation, sync: sync)
   }

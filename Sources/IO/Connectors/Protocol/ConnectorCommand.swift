@@ -1,4 +1,4 @@
-// Builds the arguments of the five Airbyte commands.
+// Builds the arguments of the five Airbyte commands, and of the extension `release`.
 import NIOCore
 import Wire
 
@@ -9,6 +9,8 @@ package enum ConnectorCommand {
   /// `state` is a `SourceStates.document`, or nil to read from the beginning.
   case read(config: JSONValue, ConfiguredCatalog, state: ByteBuffer?)
   case write(config: JSONValue, ConfiguredCatalog)
+  /// Removes what a source has created in the system that it reads.
+  case release(config: JSONValue, state: ByteBuffer)
 
   fileprivate var arguments: [ProcessPlan.Argument] {
     switch self {
@@ -17,7 +19,9 @@ package enum ConnectorCommand {
     case .discover(let config): [.text("discover")] + Self.config(config)
     case .read(let config, let catalog, let state):
       [.text("read")] + Self.config(config) + Self.catalog(catalog)
-        + (state.map { [.text("--state"), .file(name: "state.json", contents: $0)] } ?? [])
+        + (state.map(Self.state) ?? [])
+    case .release(let config, let state):
+      [.text("release")] + Self.config(config) + Self.state(state)
     case .write(let config, let catalog):
       [.text("write")] + Self.config(config) + Self.catalog(catalog)
     }
@@ -27,6 +31,10 @@ package enum ConnectorCommand {
     var contents = ByteBuffer()
     config.write(into: &contents)
     return [.text("--config"), .file(name: "config.json", contents: contents)]
+  }
+
+  private static func state(_ state: ByteBuffer) -> [ProcessPlan.Argument] {
+    [.text("--state"), .file(name: "state.json", contents: state)]
   }
 
   private static func catalog(_ catalog: ConfiguredCatalog) -> [ProcessPlan.Argument] {

@@ -23,7 +23,7 @@ extension String {
 /// The reason why a run failed. The message must be redacted before it is shown.
 package struct ConnectorFailure: Error, Sendable, Equatable {
   package enum Kind: String, Sendable {
-    /// The configuration is invalid, so a retry cannot succeed.
+    /// The configuration is invalid, so a retry is unlikely to succeed.
     case configuration = "config_error"
     /// A retry can succeed.
     case transient = "transient_error"
@@ -41,6 +41,8 @@ package struct ConnectorFailure: Error, Sendable, Equatable {
   package var kind: Kind
   package var message: String
   package var remedy: Remedy?
+  /// Whether the program has chosen `kind`. Airbyte's CDK calls every HTTP 401 and 403 a configuration error.
+  package var isProgramsKind = false
   package init(_ kind: Kind, _ message: String) {
     self.kind = kind
     self.message = message
@@ -59,6 +61,7 @@ extension ConnectorFailure {
     let message = error["message"]?.asString ?? error["internal_message"]?.asString
     self.init(
       kind, message ?? "The connector failed without an error message.", remedy: Remedy(in: error))
+    isProgramsKind = true
   }
 
   /// Returns the messages and the stack trace of a TRACE error, for the log.
@@ -71,7 +74,9 @@ extension ConnectorFailure {
   /// even after a brief outage, so the earlier error decides whether to retry.
   func combined(up earlier: ConnectorFailure?) -> ConnectorFailure {
     guard kind == .configuration, let earlier else { return self }
-    return ConnectorFailure(earlier.kind, message, remedy: remedy)
+    var combined = earlier
+    (combined.message, combined.remedy) = (message, remedy)
+    return combined
   }
 
   /// Describes an exit for which the connector reported no error.

@@ -17,6 +17,8 @@ package struct RecordLine {
   /// A validated JSON value.
   var data: UnsafeRawBufferPointer
   var emittedAt: UnsafeRawBufferPointer?
+  /// Lists the fields that the source has nulled or truncated.
+  var meta: UnsafeRawBufferPointer?
   /// Whether the data has carriage returns between its tokens, which must be removed.
   var hasLineBreaks: Bool
   /// True if the source wrote invalid JSON, which `JSONRepair` repaired.
@@ -82,6 +84,7 @@ extension RecordLine {
     var namespace: String?
     var data: UnsafeRawBufferPointer?
     var emittedAt: UnsafeRawBufferPointer?
+    var meta: UnsafeRawBufferPointer?
     JSONScanner.forEachMember(in: record) { member, range in
       let value = UnsafeRawBufferPointer(rebasing: record[range])
       switch member {
@@ -89,6 +92,7 @@ extension RecordLine {
       case "namespace": namespace = value.asText
       case "data": data = value
       case "emitted_at": emittedAt = value
+      case "meta": meta = value
       default: break
       }
       return true
@@ -96,7 +100,17 @@ extension RecordLine {
     guard let name, let data else { return nil }
     self.init(
       stream: StreamName(namespace: namespace, name: name), data: data, emittedAt: emittedAt,
-      hasLineBreaks: hasLineBreaks)
+      meta: meta, hasLineBreaks: hasLineBreaks)
+  }
+
+  /// Describes each field whose value the source could not provide, without quoting the record.
+  var changedFields: [String] {
+    let changes = meta.flatMap { try? JSONRepair.tree($0) }?["changes"]?.asArray ?? []
+    return changes.map {
+      "The source has \($0["change"]?.asString?.lowercased() ?? "changed") the field "
+        + "\($0["field"]?.asString ?? "(unnamed)") in records of \(stream), with the reason "
+        + "\($0["reason"]?.asString ?? "(none)")."
+    }
   }
 }
 

@@ -24,7 +24,13 @@ package struct SourceNotes: Equatable, Sendable {
   /// Whether the streams have records from after the source's state, which it will send again.
   package var isAheadOfState = false
 
-  var isEmpty: Bool { mirrors.isEmpty && differences.isEmpty && !isAheadOfState }
+  /// By incarnation, the tails at which the source last started from the beginning. Its records are not compared with
+  /// earlier ones, because the source may have been replaced or restored.
+  private var restarts: [UInt64: [Offset]] = [:]
+
+  var isEmpty: Bool {
+    mirrors.isEmpty && differences.isEmpty && !isAheadOfState && restarts.isEmpty
+  }
 
   var state: JSONValue {
     func encode(_ offsets: [Offset]) -> JSONValue { .texts(offsets.map(\.description)) }
@@ -43,6 +49,10 @@ package struct SourceNotes: Equatable, Sendable {
       "mirrors": .object(streams), "differences": .array(differences.map(\.document)),
     ]
     if isAheadOfState { notes["ahead"] = true }
+    if !restarts.isEmpty {
+      notes["restarts"] = .object(
+        JSONObject(restarts.ordered { $0.key < $1.key }.map { (String($0.key), encode($0.value)) }))
+    }
     return [
       "type": "STREAM",
       "stream": [
@@ -65,6 +75,9 @@ extension SourceNotes {
         isMarked: marked != nil, isEnding: mirror["ending"] == true)
     }
     isAheadOfState = notes?["ahead"] == true
+    for (name, offsets) in notes?["restarts"]?.asObject ?? [:] {
+      restarts[UInt64(name) ?? 0] = decode(offsets)
+    }
     differences = notes?["differences"]?.asArray?.compactMap { CopyDifference($0) } ?? []
   }
 }
@@ -75,6 +88,20 @@ extension SourceNotes {
   }
 
   package func isMarked(_ stream: Stream) -> Bool { mirrors[stream.incarnation]?.isMarked == true }
+
+  /// Records that the source starts from the beginning. The stream's tails must be current.
+  package mutating func restartVersions(in stream: Stream) {
+    let tails = stream.shards.map(\.tail)
+    if tails.contains(where: { $0 > .zero }) { restarts[stream.incarnation] = tails }
+  }
+
+  /// The offsets from which a stream's records can make a later record unnecessary. A refresh needs a record of every
+  /// row after its own start.
+  func firstVersions(in stream: Stream) -> [Offset] {
+    let starts = [restarts[stream.incarnation], mirrors[stream.incarnation]?.refresh]
+    return starts.compactMap { $0 }.filter { $0.count == stream.shards.count }
+      .reduce(stream.shards.map(\.earliest)) { zip($0, $1).map(max) }
+  }
 
   /// Begins a refresh that ends with the run. The stream's tails must be current.
   package mutating func beginRefresh(of stream: Stream) {

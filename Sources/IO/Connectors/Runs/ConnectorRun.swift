@@ -18,6 +18,8 @@ package enum RunEnd: Equatable {
 package protocol ConnectorRun: AnyObject {
   /// Asks the run to stop. The client then receives `run(ended:)`.
   func stop()
+  /// Whether the program has made no progress for so long that an operator should know.
+  var isStalled: Bool { get }
 }
 
 /// Receives a run's events on the run's executor.
@@ -35,9 +37,9 @@ package protocol RunClient: AnyObject {
   func run(filterRaised message: String)
   /// The warning of a sink's filter that has matched no record in this run, or nil.
   func run(filterMatchesNothing warning: String?)
-  /// A sink skipped records that did not match its filter.
+  /// A sink skipped records that did not match its filter, or a source's records were no new versions of their rows.
   func run(filtered records: Int)
-  /// A source's record was invalid JSON, and is appended with changed values.
+  /// A source's record was invalid JSON or lacked a value, and is appended with changed values.
   func runRepairedRecord()
   /// The connector changed the fields in `update` of its own configuration.
   func run(changedConfig update: JSONValue)

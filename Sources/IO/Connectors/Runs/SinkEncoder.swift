@@ -3,8 +3,15 @@ import NIOCore
 import RunJournals
 import Wire
 
+extension SinkPlan {
+  /// Airbyte's destinations keep the version of a row with the greatest cursor, whatever the order of the records.
+  package func needsCursor(keepsTables: Bool) -> Bool { mode == .appendDedup && !keepsTables }
+}
+
 /// Encodes the messages of one destination stream.
 struct SinkEncoder {
+  static let cursorField = "_millrace_cursor"
+
   /// `{"type":"RECORD","record":{"stream":"orders","emitted_at":`
   private let recordHead: ByteBuffer
   private let descriptor: String
@@ -30,7 +37,7 @@ struct SinkEncoder {
   /// after a crash. Other destinations ignore it.
   func write(
     _ record: RecordView, of shard: ShardID, isSnapshot: Bool, isChange: Bool, isErasure: Bool,
-    into buffer: inout ByteBuffer
+    cursor: Int64?, into buffer: inout ByteBuffer
   ) {
     buffer.writeImmutableBuffer(recordHead)
     JSONText.writeDecimal(UInt64(clamping: record.timestamp.milliseconds), into: &buffer)
@@ -58,7 +65,18 @@ struct SinkEncoder {
     } else {
       writeWrapped(record, into: &buffer)
     }
+    if let cursor { Self.addCursor(cursor, toObjectEnding: &buffer) }
     buffer.writeStaticString("}}\n")
+  }
+
+  /// The cursor comes last, so that it wins over a field with its name.
+  private static func addCursor(_ cursor: Int64, toObjectEnding buffer: inout ByteBuffer) {
+    let (end, isEmpty) = buffer.withUnsafeReadableBytes { bytes in
+      let end = bytes.lastIndex(of: UInt8(ascii: "}")) ?? bytes.count
+      return (end, bytes[..<end].last { $0 > 32 } == UInt8(ascii: "{"))
+    }
+    buffer.moveWriterIndex(to: buffer.readerIndex + end)
+    buffer.writeString("\(isEmpty ? "" : ",")\"\(cursorField)\":\(cursor)}")
   }
 
   /// Wraps the value and its key in an object, because destinations accept only objects. A JSON object with another

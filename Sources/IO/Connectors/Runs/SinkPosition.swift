@@ -36,6 +36,8 @@ package struct SinkPosition: Equatable {
   package var fingerprint: String?
   /// Identifies the last restore of the stream, or is its incarnation if there was none.
   package var history: UInt64?
+  /// The last cursor that was sent, if the destination needs one. It counts microseconds, and never decreases.
+  var cursor: Int64?
   package init() {}
 }
 
@@ -60,6 +62,7 @@ extension SinkPosition {
     if isChangeStream { members["is_change_stream"] = true }
     if let history { members["history"] = .string(String(history)) }
     if let fingerprint { members["fingerprint"] = .string(fingerprint) }
+    if let cursor, cursor > 0 { members["cursor"] = .integer(cursor) }
     JSONValue.object(members).write(into: &buffer)
     return buffer
   }
@@ -88,6 +91,7 @@ extension SinkPosition {
     isChangeStream = value["is_change_stream"] == true
     history = value["history"]?.asString.flatMap { UInt64($0) }
     fingerprint = value["fingerprint"]?.asString
+    cursor = value["cursor"]?.asInteger
     self.runsInBatches = runsInBatches
     self.hasEchoed = hasEchoed
     self.generation = generation

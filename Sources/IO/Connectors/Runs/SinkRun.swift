@@ -97,6 +97,8 @@ package final class SinkRun: ConnectorRun, ProcessClient {
       unverifiedKey = sink.primaryKey.map { JSONPointer(tokens: $0) }
     }
     text = SinkEncoder(sink, sendsKeys: keepsTables && mode == .appendDedup)
+    self.position.cursor =
+      sink.needsCursor(keepsTables: keepsTables) ? position.cursor ?? 0 : nil
     (isReplacing, newestMilliseconds) = (position.isReplacing, position.confirmedMilliseconds)
     pace = SinkPace(
       ending, runsInBatches: position.runsInBatches, hasEchoed: position.hasEchoed,
@@ -342,6 +344,8 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     buffer.reserveCapacity(chunks.reduce(0) { $0 + $1.byteCount } * 3 / 2)
     var count = 0
     var firstMisfit: Offset?
+    // The clock puts the cursor beyond those of an earlier connector, and of records that were never confirmed.
+    position.cursor = position.cursor.map { max($0, services.clock.now.milliseconds * 1000) }
     let erasureDeletes = batch.source.chunk.erasureDeletes
     for chunk in chunks where firstMisfit == nil {
       chunk.forEachRecord(from: batch.source.range.lowerBound) { record in
@@ -353,9 +357,10 @@ package final class SinkRun: ConnectorRun, ProcessClient {
         }
         if mode == .appendDedup, !keepsTables, record.isTombstone { noteUnsentDelete() }
         if position.isChangeStream { verifyKey(of: record) }
+        position.cursor? += 1
         text.write(
           record, of: shard, isSnapshot: batch.isSnapshot, isChange: position.isChangeStream,
-          isErasure: isErasure, into: &buffer)
+          isErasure: isErasure, cursor: position.cursor, into: &buffer)
         newestMilliseconds = max(newestMilliseconds ?? 0, record.timestamp.milliseconds)
         count += 1
         return true

@@ -1,5 +1,6 @@
 // Buffers a source's records by stream until the state that covers them arrives.
 import EngineCore
+import NIOCore
 import RunJournals
 import Wire
 
@@ -18,6 +19,9 @@ package struct SourceRoute {
   /// Whether the source may omit unchanged columns, which the table's previous row then provides.
   package var fillsUnchanged = false
 
+  /// The field that orders the versions of a row, or nil if the source sends each version once and in order.
+  package var cursor: JSONPointer?
+
   package enum SnapshotEnd { case mark, endOfRun }
 
   package init(name: StreamName, stream: Stream, key: [JSONPointer]) {
@@ -35,10 +39,11 @@ struct SourceBatches {
     var builders: [FrameBuilder?]
     /// The shard for records without a key. It rotates after each state.
     var keylessShard = 0
-    var records = 0
     var bytes = 0
     /// The value bytes of the previous frame, as a size hint for the next one.
     var lastFrameBytes = 0
+    /// The records of a route with a cursor. They are put in order when their state arrives.
+    var unordered: [(key: [UInt8], value: ByteBuffer)] = []
 
     init(_ route: SourceRoute) {
       self.route = route
@@ -60,9 +65,15 @@ struct SourceBatches {
   /// A mirrored stream that had a record without a key.
   private(set) var keylessMirror: StreamName?
 
+  /// The number of records that were left out, because their stream has the same or a later version.
+  var supersededRecords = 0
+  private let versions: RecentVersions
+
   init(
-    _ routes: [SourceRoute], _ matcher: StreamMatcher, extras: FrameExtras, storeFrameBytesMax: Int
+    _ routes: [SourceRoute], _ matcher: StreamMatcher, _ versions: RecentVersions,
+    extras: FrameExtras, storeFrameBytesMax: Int
   ) {
+    self.versions = versions
     self.extras = extras
     self.matcher = matcher
     batches = routes.map { Batch($0) }
@@ -85,7 +96,13 @@ struct SourceBatches {
       route.key.isEmpty
       ? nil : RecordKey.text(of: route.key, in: record.data, isMirrored: route.isMirrored)
     if route.isMirrored, key == nil { keylessMirror = route.name }
-    if record.hasLineBreaks {
+    if let key, route.cursor != nil {
+      let value =
+        record.hasLineBreaks ? JSONScanner.flattened(record.data) : ByteBuffer(bytes: record.data)
+      batches[index].unordered.append((key, value))
+      batches[index].bytes += value.readableBytes
+      bytes += value.readableBytes
+    } else if record.hasLineBreaks {
       JSONScanner.flattened(record.data).withUnsafeReadableBytes { add($0, key, to: index) }
     } else {
       add(record.data, key, to: index)
@@ -119,9 +136,27 @@ struct SourceBatches {
     } else {
       batch.builders[shard]!.appendPlain(value)
     }
-    batch.records += 1
     batch.bytes += value.count
     bytes += value.count
+  }
+
+  private mutating func addVersions(to index: Int) {
+    let batch = batches[index]
+    guard let cursor = batch.route.cursor else { return }
+    let records = exchange(&batch.unordered, with: [])
+    let ranks = records.map { key, value in
+      (
+        row: key.withUnsafeBytes { RecentVersions.row($0, route: index) },
+        version: value.withUnsafeReadableBytes { RecordVersion($0, cursor: cursor) }
+      )
+    }
+    for place in RecordVersion.order(of: ranks) {
+      guard versions.admit(ranks[place].version, of: ranks[place].row) else {
+        supersededRecords += 1
+        continue
+      }
+      records[place].value.withUnsafeReadableBytes { add($0, records[place].key, to: index) }
+    }
   }
 
   private mutating func close(_ index: Int, _ shard: Int) {
@@ -148,11 +183,11 @@ struct SourceBatches {
   }
 
   private mutating func drain(_ range: ClosedRange<Int>) -> [TargetFrame] {
-    for index in range where batches[index].records > 0 {
+    for index in range where batches[index].bytes > 0 {
+      addVersions(to: index)
       for shard in batches[index].builders.indices { close(index, shard) }
       bytes -= batches[index].bytes
       batches[index].bytes = 0
-      batches[index].records = 0
       batches[index].keylessShard =
         (batches[index].keylessShard + 1) % batches[index].builders.count
     }

@@ -8,12 +8,23 @@ import Wire
 
 /// Confined to its connector's executor. The run lasts until its last record is durable.
 package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
+  package struct Traits {
+    /// Whether every run reads some streams from the beginning.
+    package var isRepeating = false
+    /// Whether the program is told which of its states are durable.
+    package var readsConfirmations = false
+    /// Whether the program may wait silently for a rate limit, which can last for a day.
+    package var mayWait = false
+    package init() {}
+  }
+
+  /// After this much silence, a source counts as stalled. It is stopped then, or after `waitMax` if it may wait.
+  private static let silenceMax = Duration.seconds(15 * 60)
+  private static let waitMax = Duration.seconds(25 * 3600)
   /// Reading pauses while more than this many bytes are waiting to become durable.
   private static let writingBytesMax = 16 << 20
   /// Above this size, records are appended even though no state covers them yet.
   private static let uncoveredBytesMax = 64 << 20
-  /// A source that is silent for this long is considered hung. One that retries an API normally writes log lines.
-  private static let silenceMax = Duration.seconds(15 * 60)
 
   private let services: RunServices
   private let client: any RunClient
@@ -26,7 +37,11 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
   private var states: SourceStates
   /// The notes of this run's last commit with records. Between runs, views learn of a refresh from the journal alone.
   private var journaledNotes = SourceNotes()
-  private let isRepeating: Bool
+  private let traits: Traits
+  /// The number of states that the program has sent, and the number that were confirmed to it.
+  private var stateCounts = (received: 0, confirmed: 0)
+  /// Set until the program starts.
+  private var loader: VersionLoader?
   private let routes: [SourceRoute]
   private let tables: TableAccess
   private let refreshes: SourceRefreshes
@@ -60,21 +75,25 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
 
   /// - Parameters:
   ///   - states: The position to resume from.
-  ///   - isRepeating: Whether every run reads some streams from the beginning.
+  ///   - versions: The versions of the previous run, or empty ones if they must be loaded from the streams.
   package init(
     _ opened: OpenedRun, _ routes: [SourceRoute], _ matcher: StreamMatcher, _ states: SourceStates,
-    isRepeating: Bool, creator: String?, _ services: RunServices, _ tables: TableAccess,
-    client: any RunClient
+    _ traits: Traits, versions: (RecentVersions, isLoaded: Bool), creator: String?,
+    _ services: RunServices, _ tables: TableAccess, client: any RunClient
   ) {
     self.services = services
     self.client = client
     self.states = states
-    self.isRepeating = isRepeating
+    self.traits = traits
     (self.routes, self.tables) = (routes, tables)
     writer = SourceWriter(opened, engine: services.engine, on: services.executor)
     refreshes = SourceRefreshes(routes, states.notes, writer, services, tables)
     batches = SourceBatches(
-      routes, matcher, extras: writer.extras, storeFrameBytesMax: services.engine.frameBytesMax)
+      routes, matcher, versions.0, extras: writer.extras,
+      storeFrameBytesMax: services.engine.frameBytesMax)
+    if !versions.isLoaded, let producer = writer.extras.producer?.id {
+      loader = VersionLoader(into: versions.0, routes, states.notes, producer: producer, services)
+    }
     quota = SourceQuota(
       routes.map(\.stream), creator: creator, engine: services.engine, on: services.executor)
     lastOutput = services.clock.monotonic
@@ -88,6 +107,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
       unchanged.noteDurable(through: writer.lastDurableCommit)
       client.run(moved: records, bytes: bytes)
       client.run(checkpointed: writer.position)
+      confirmStates()
       resumeReadingIfPossible()
     }
     writer.failed = { [unowned self] failure in
@@ -95,6 +115,16 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
       cause = failure
       if process == nil { end(failure) } else { process?.stop() }
     }
+    guard let loader else { return startProgram(plan) }
+    loader.load { [self] failure in
+      self.loader = nil
+      if let failure { return end(failure.end) }
+      if wasStopped { end(.stopped) } else { startProgram(plan) }
+    }
+  }
+
+  private func startProgram(_ plan: ProcessPlan) {
+    lastOutput = services.clock.monotonic
     watchSilence()
     process = ConnectorProcess.start(
       plan, services.processes, client: self, on: services.eventLoop)
@@ -120,7 +150,18 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
 
   package func stop() {
     wasStopped = true
+    loader?.isCancelled = true
     process?.stop()
+  }
+
+  /// A program that does not read its input misses confirmations, which each later one includes.
+  private func confirmStates() {
+    guard traits.readsConfirmations, let process, process.unsentBytes == 0,
+      writer.durableLabel > stateCounts.confirmed
+    else { return }
+    stateCounts.confirmed = writer.durableLabel
+    process.write(
+      ByteBuffer(string: "{\"type\":\"CONFIRMED\",\"states\":\(stateCounts.confirmed)}\n"))
   }
 
   // MARK: Program output
@@ -173,6 +214,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
         return process.stop()
       }
       states.apply(state)
+      stateCounts.received += 1
       notes.isAheadOfState = false
       applyMarks(coveredBy: state.scope)
       commit(batches.drain(state.scope))
@@ -232,6 +274,11 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
           .system, "The source sent no state between the start of a snapshot and its first record.")
         return process.stop()
       }
+      let changedFields = record.changedFields
+      for message in changedFields where warnOnce(message) {
+        notes.differences.note(CopyDifference(.lasting, message, at: services.clock.now))
+      }
+      if !changedFields.isEmpty, !record.isRepaired { client.runRepairedRecord() }
       guard record.isRepaired else { return }
       client.runRepairedRecord()
       warnOnce(
@@ -338,11 +385,14 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
     }
   }
 
-  private func warnOnce(_ message: String) {
+  /// Returns whether the warning is new.
+  @discardableResult
+  private func warnOnce(_ message: String) -> Bool {
     guard warnings.count < Self.warningsMax,
       warnings.insert(message.cut(toBytes: 1 << 10)).inserted
-    else { return }
+    else { return false }
     client.run(logs: .warn, message)
+    return true
   }
 
   private func resumeReadingIfPossible() {
@@ -373,7 +423,9 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
     guard !quota.isExceeded else { return }
     do throws(StorageQuotaExceeded) {
       try quota.reserve(frames)
-      writer.commit(frames, states.array, needsJournal: notes != journaledNotes)
+      writer.commit(
+        frames, states.array, label: stateCounts.received, needsJournal: notes != journaledNotes)
+      client.run(filtered: exchange(&batches.supersededRecords, with: 0))
       if !frames.isEmpty { journaledNotes = notes }
       if batches.bytes == 0 { unchanged.noteCommit(writer.lastCommit) }
     } catch {
@@ -390,14 +442,21 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
 
   func processBecameWritable(_ process: ConnectorProcess) {}
 
+  private var silence: Duration {
+    isReadingPaused || process == nil ? .zero : services.clock.monotonic - lastOutput
+  }
+
+  package var isStalled: Bool { silence > Self.silenceMax }
+
   private func watchSilence() {
     let run = Confined(self, to: services.executor)
     silenceTimer = services.executor.schedule(after: .seconds(30)) {
       let run = run.value
       guard !run.hasEnded else { return }
-      if !run.isReadingPaused, run.services.clock.monotonic - run.lastOutput > Self.silenceMax {
+      let limit = run.traits.mayWait ? Self.waitMax : Self.silenceMax
+      if run.silence > limit {
         run.programFailure = ConnectorFailure(
-          .transient, "The source produced no output for 15 minutes.")
+          .transient, "The source produced no output for \(DurationText.format(limit)).")
         run.process?.stop()
       } else {
         run.watchSilence()
@@ -447,7 +506,7 @@ package final class SourceRun: ConnectorRun, ProcessClient, RefreshHost {
 
   private func finish(isDone: Bool, _ end: ProcessEnd) {
     let finished = RunCheckpoint.Finished(
-      began: began, ended: services.clock.now, isRepeating: isRepeating)
+      began: began, ended: services.clock.now, isRepeating: traits.isRepeating)
     writer.finish(isDone ? finished : nil) { [self] in
       if isDone { return self.end(.done) }
       self.end(

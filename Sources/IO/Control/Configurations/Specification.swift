@@ -27,11 +27,23 @@ package struct Specification: Sendable {
   var findsColumns: Bool { document["finds_columns"]?.asBool == true }
   /// Whether the destination supports the protocol extensions of the included ones.
   var keepsTables: Bool { document["keeps_tables"]?.asBool == true }
-  /// Whether the source marks its snapshots and declares its columns, as the included ones do.
+  /// Whether the source needs the previous row of a table to complete an update.
   var omitsUnchanged: Bool { document["omits_unchanged"]?.asBool == true }
+  /// Whether the source wants to know which of its states are durable.
+  var readsConfirmations: Bool { document["reads_confirmations"]?.asBool == true }
+  /// Whether the source has the command `release`.
+  var releases: Bool { document["releases"]?.asBool == true }
+  /// Whether the source marks its snapshots and declares its columns, as the included database sources do.
   var marksSnapshots: Bool { document["marks_snapshots"]?.asBool == true }
   /// Whether the source sends every existing row again after a reset.
   var resendsRows: Bool { document["resends_rows"]?.asBool == true }
+
+  /// Returns the reason why a destination cannot write in this mode. Some would silently use another one.
+  func rejection(of mode: SinkPlan.Mode) -> String? {
+    let supported = document["supported_destination_sync_modes"]?.asTexts ?? []
+    guard !supported.isEmpty, !supported.contains(mode.rawValue) else { return nil }
+    return "does not support the mode \(mode.rawValue). Use \(supported.joined(separator: " or "))."
+  }
 
   /// Returns the configuration with every secret replaced by `"****"`.
   package func masked(_ config: JSONValue) -> JSONValue { masked(config, map(of: config)) }

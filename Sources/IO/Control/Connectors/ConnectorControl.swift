@@ -39,18 +39,15 @@ extension Connectors {
     }
   }
 
-  /// Runs the program's `check` command. Replies with nil if `config` works, and otherwise with the error.
+  /// Runs the program's `check` command. Replies with the message of its success, or with its error.
   package func check(
     type name: String, _ config: JSONValue, at runExecutor: RunExecutor,
-    reply: @escaping Reply<ConnectorFailure?>
+    reply: @escaping Reply<Result<String?, ConnectorFailure>>
   ) {
     ask(type: name, config, at: runExecutor, reply: reply) {
       [services] type, config, context, reply in
-      services.programs.check(type, config, as: context, at: runExecutor) { result in
-        switch result {
-        case .success: reply(.success(nil))
-        case .failure(let failure): reply(.success(failure))
-        }
+      services.programs.findStatus(type, .check(config: config), as: context, at: runExecutor) {
+        reply(.success($0))
       }
     }
   }
@@ -194,6 +191,7 @@ extension Connectors {
           type: typeName, sealedConfig: vault.seal(config, for: name),
           work: try fields.work(of: kind), schedule: fields.schedule.value ?? .continuous)
         try settings.checkScheduleWithinRetention(engine)
+        try settings.checkMode(specification)
         var draft = ConnectorDraft(streams: settings.streamsUsed, settings: settings.document)
         draft.createdBy = fields.createdBy
         return draft
@@ -230,6 +228,7 @@ extension Connectors {
           [engine = services.engine] settings throws(CatalogError) in
           let before = settings
           settings.work = try fields.patched(settings.work)
+          if fields.mode.value != nil { try settings.checkMode(specification) }
           if case .set(let schedule) = fields.schedule { settings.schedule = schedule }
           if settings.schedule != before.schedule {
             try settings.checkScheduleWithinRetention(engine)
@@ -388,6 +387,13 @@ extension ConnectorSettings {
   fileprivate func checkScheduleWithinRetention(_ engine: Engine) throws(CatalogError) {
     guard case .sink(let plan) = work else { return }
     try engine.stream(named: plan.stream)?.checkKeepsRecords(for: longestWait, field: "schedule")
+  }
+
+  fileprivate func checkMode(_ specification: Specification) throws(CatalogError) {
+    guard case .sink(let plan) = work, let reason = specification.rejection(of: plan.mode) else {
+      return
+    }
+    throw .invalid(field: "mode", reason: "the type \(type) \(reason)")
   }
 
   /// How long a record can wait for a scheduled destination. One that overwrites its table needs no earlier records.

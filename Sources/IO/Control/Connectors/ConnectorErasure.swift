@@ -59,8 +59,8 @@ extension Connectors {
         guard !recovery.endsWithGroup, recovery.journalEnd >= end else {
           return reply(.success(nil))
         }
-        // The last frame is a checkpoint without records.
-        let checkpoint = Offset(recovery.journalEnd.rawValue - 1)
+        // This frame and the later ones are checkpoints without records.
+        let checkpoint = recovery.baseOffset
         engine.trim(journal, before: checkpoint, on: journal.executor) { trimmed in
           reply(trimmed.map { _ in .some(checkpoint) }.mapError { LogError.lost("\($0)") })
         }

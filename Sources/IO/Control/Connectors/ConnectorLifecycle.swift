@@ -43,7 +43,7 @@ struct ConnectorLifecycle {
   private var began = Timestamp(milliseconds: 0)
   /// The last run, if it completed successfully.
   private var finished: RunCheckpoint.Finished?
-  private var isRunning = false
+  private(set) var isRunning = false
   private var isChecked: Bool
   /// Whether the settings changed during the run, so that another run must follow immediately.
   private var isStale = false
@@ -141,9 +141,12 @@ struct ConnectorLifecycle {
   /// Records that the run made durable progress.
   mutating func checkpointed() { backoff.reset() }
 
-  /// - Parameter isRepeating: Whether the next run will emit all records of some stream again.
+  /// - Parameters:
+  ///   - isRepeating: Whether the next run will emit all records of some stream again.
+  ///   - mayRecover: Whether to retry even after a configuration error.
   mutating func ended(
-    _ end: RunEnd, isRepeating: Bool = false, now: Timestamp, random: inout Random
+    _ end: RunEnd, isRepeating: Bool = false, mayRecover: Bool = false, now: Timestamp,
+    random: inout Random
   ) -> [Action] {
     isRunning = false
     if case .failed(let failure) = end { lastFailure = (failure, now) }
@@ -164,7 +167,8 @@ struct ConnectorLifecycle {
       nextRun = schedule.next(began: began, ended: now, isRepeating: isRepeating)
     case .stopped: nextRun = now
     // A failed check is retried, because it cannot distinguish a wrong password from a server that is not up yet.
-    case .failed(let failure) where failure.kind == .configuration && state != .checking:
+    case .failed(let failure)
+    where failure.kind == .configuration && state != .checking && !mayRecover:
       state = .failed
     case .failed, .fenced:
       state = .backoff

@@ -131,25 +131,24 @@ final class ConnectorPrograms: Sendable {
     for deliver in waiting { deliver(result) }
   }
 
-  /// Checks whether `config` works. If not, fails with a `.configuration` error that gives the reason.
-  func check(
-    _ type: ConnectorType, _ config: JSONValue, as context: CommandContext,
-    at runExecutor: RunExecutor,
-    reply: @escaping Reply<Void>
+  /// Runs `check` or `release`, and replies with the message of its success. Otherwise it fails with a `.configuration`
+  /// error that gives the reason.
+  func findStatus(
+    _ type: ConnectorType, _ command: ConnectorCommand, as context: CommandContext,
+    at runExecutor: RunExecutor, reply: @escaping Reply<String?>
   ) {
     let pending = Confined(context, to: runExecutor.executor)
     ask(
-      type, .check(config: config), for: "CONNECTION_STATUS", within: Self.timeMax, as: context,
+      type, command, for: "CONNECTION_STATUS", within: Self.timeMax, as: context,
       at: runExecutor
     ) { result in
       reply(
         result.flatMap { message in
           let status = message["connectionStatus"]
-          if status?["status"]?.asString == "SUCCEEDED" { return .success(()) }
-          let reason = status?["message"]?.asString ?? "The connector did not give a reason."
-          return .failure(
-            ConnectorFailure(
-              .configuration, pending.value.redactor.redact(reason), remedy: .init(in: status)))
+          let text = status?["message"]?.asString.map(pending.value.redactor.redact)
+          if status?["status"]?.asString == "SUCCEEDED" { return .success(text) }
+          let reason = text ?? "The connector did not give a reason."
+          return .failure(ConnectorFailure(.configuration, reason, remedy: .init(in: status)))
         })
     }
   }
@@ -184,12 +183,18 @@ final class ConnectorPrograms: Sendable {
         done: { end in
           reply(
             listener.deliver(end, time).mapError { failure in
-              let message = pending.value.redactor.redact(failure.message)
-              return ConnectorFailure(
-                failure.kind, message.cut(toBytes: 4 << 10), remedy: failure.remedy)
+              failure.redacted(by: pending.value.redactor)
             })
         })
     }
+  }
+}
+
+extension ConnectorFailure {
+  func redacted(by redactor: SecretRedactor) -> ConnectorFailure {
+    var failure = self
+    failure.message = redactor.redact(message).cut(toBytes: 4 << 10)
+    return failure
   }
 }
 

@@ -40,8 +40,11 @@ final class ConnectorRunner {
   private static let sealsMax = 8
   /// Whether every run reads some streams from the beginning. Nil until the source's catalog is known.
   private var isRepeating: Bool?
-  /// The last discovered catalog and the settings version that it belongs to. It is cached because discovery is slow.
-  private var offer: (offer: ConfiguredCatalog.Offer, restarts: Int64)?
+  /// What the last run has learned about its source, until a run fails or the settings or the program change.
+  private var learned: SourceKnowledge?
+  /// The number of deletions that keep the connector from running, and the callbacks that wait for its run to end.
+  private var suspensions = 0
+  private var whenIdle: [() -> Void] = []
   /// Identifies the current run, so that late replies for an earlier one are ignored.
   private var attempt = 0
   private var runGeneration: UInt64 = 0
@@ -102,7 +105,7 @@ final class ConnectorRunner {
     let finished = recovery.finished(of: settings.generation)
     isRepeating = finished?.isRepeating
     var lifecycle = ConnectorLifecycle(
-      settings,
+      effectiveSettings,
       finished.map { .finished($0) }
         ?? (recovery.hasCheckpoint ? .interrupted : .none), now: now)
     let actions = lifecycle.wake(now: now)
@@ -135,7 +138,27 @@ final class ConnectorRunner {
       (checkpoint, filterError) = (.some(nil), nil)
     }
     self.settings = settings
-    execute(lifecycle?.change(to: settings, now: now) ?? [])
+    applySettings()
+  }
+
+  private var effectiveSettings: ConnectorSettings {
+    var settings = settings
+    settings.isPaused = settings.isPaused || suspensions > 0
+    return settings
+  }
+
+  private func applySettings() { execute(lifecycle?.change(to: effectiveSettings, now: now) ?? []) }
+
+  /// Pauses the connector until `resume`, and calls `then` once its run has ended.
+  func suspend(then: @escaping () -> Void) {
+    suspensions += 1
+    applySettings()
+    if lifecycle?.isRunning == true { whenIdle.append(then) } else { then() }
+  }
+
+  func resume() {
+    suspensions = max(0, suspensions - 1)
+    applySettings()
   }
 
   /// Stops the connector permanently, and calls `then` once its run has ended and its log is written.
@@ -238,8 +261,8 @@ final class ConnectorRunner {
 
   private func check(_ type: ConnectorType, _ checks: Bool) {
     guard checks else { return openRun(type) }
-    services.programs.check(
-      type, config.document, as: ask(), at: runExecutor,
+    services.programs.findStatus(
+      type, .check(config: config.document), as: ask(), at: runExecutor,
       reply: continuation { runner, _ in
         runner.lifecycle?.checked()
         runner.openRun(type)
@@ -249,19 +272,24 @@ final class ConnectorRunner {
   private func openRun(_ type: ConnectorType) {
     switch settings.work {
     case .sink(let plan):
+      if let reason = specification?.rejection(of: plan.mode) {
+        return ended(.failed(ConnectorFailure(.configuration, "The destination \(reason)")))
+      }
       guard let stream = connector.spec.streams.first.flatMap(services.engine.stream(of:)) else {
         return ended(CheckpointFailure.streamGone.end)
       }
       open(targets: [], refreshing: stream.shards) { $0.startSink(plan, stream, $1, type) }
     case .source(let wanted):
-      if let offer, offer.restarts == settings.restarts {
-        return openSource(wanted, offer.offer, type)
+      if learned?.restarts != settings.restarts || learned?.type != type {
+        learned = SourceKnowledge(type: type, restarts: settings.restarts)
       }
+      let start = services.clock.monotonic
+      if let offer = learned?.offer(at: start) { return openSource(wanted, offer, type) }
       services.programs.discover(
         type, config.document, as: ask(), at: runExecutor,
         reply: continuation { runner, catalog in
           let offer = ConfiguredCatalog.Offer(catalog)
-          runner.offer = (offer, runner.settings.restarts)
+          runner.learned?.discovered(offer, during: start..<runner.services.clock.monotonic)
           runner.openSource(wanted, offer, type)
         })
     }
@@ -348,8 +376,16 @@ final class ConnectorRunner {
     for (stream, schema) in start.discoveredColumns {
       tables.declareColumns(stream, schema) { _ in }
     }
+    var traits = SourceRun.Traits()
+    (traits.isRepeating, traits.mayWait) = (isRepeating == true, isThirdPartySource)
+    traits.readsConfirmations = specification?.readsConfirmations == true
+    let continues =
+      opened.position != nil
+      && !start.routes.contains { $0.cursor != nil && states.notes.isRefreshing($0.stream) }
+    let versions = learned?.versions(of: start.routes, continuing: continues)
     let run = SourceRun(
-      opened, start.routes, start.matcher, states, isRepeating: isRepeating == true,
+      opened, start.routes, start.matcher, states, traits,
+      versions: versions ?? (RecentVersions(), false),
       creator: connector.createdBy, runServices, tables, client: self)
     self.run = run
     log.write(
@@ -439,7 +475,7 @@ final class ConnectorRunner {
       isAtLeastOnce: isAtLeastOnce, pause: pause,
       isAtClosedEnd: (run as? SinkRun)?.isAtClosedEnd ?? false, sinkPosition: sinkPosition,
       filterError: filterError, differences: differences,
-      isStalled: (run as? SinkRun)?.isStalled ?? false, filterWarning: filterWarning,
+      isStalled: run?.isStalled ?? false, filterWarning: filterWarning,
       sourceResendsRows: sourceResendsRows)
   }
 
@@ -467,6 +503,27 @@ final class ConnectorRunner {
     services.engine.refresh(streams.flatMap(\.shards), on: runExecutor.executor) {
       refreshed($0 == nil)
     }
+  }
+
+  /// Replies with the latest state that a source has stored, even if a reset has discarded it.
+  func findLastState(reply: @escaping (Result<ByteBuffer?, LogError>) -> Void) {
+    RunJournal.read(
+      JournalOwner(connector, engine: services.engine), generation: settings.generation,
+      engine: services.engine, on: runExecutor.executor
+    ) { [self, generation = settings.generation] result in
+      reply(
+        result.map {
+          let stored = checkpoint.flatMap { $0 } ?? $0.position(of: generation)
+          return (stored ?? $0.position(before: generation))?.withUnsafeReadableBytes {
+            SourceStates(array: $0)?.document
+          }
+        })
+    }
+  }
+
+  /// The included database sources report their errors precisely, and are never silent for long.
+  private var isThirdPartySource: Bool {
+    connector.isSource && specification?.marksSnapshots != true
   }
 
   /// A reset does not end a refresh, because the streams still have only a part of it.
@@ -579,19 +636,21 @@ extension ConnectorRunner: RunClient {
     run = nil
     context = nil
     attempt += 1
-    // The source's catalog may have changed and caused the failure, so discover it again.
-    if case .failed = end { offer = nil }
-    let hidden: RunEnd
-    if case .failed(let failure) = end {
-      let message = log.redactor.redact(failure.message).cut(toBytes: 4 << 10)
-      hidden = .failed(ConnectorFailure(failure.kind, message, remedy: failure.remedy))
+    // The source's catalog may have caused a failure, and only a completed run has stored all of its versions.
+    if end != .done { learned = nil }
+    var (hidden, mayRecover) = (end, false)
+    if case .failed(let reported) = end {
+      let failure = reported.redacted(by: log.redactor)
+      let message = failure.message
+      hidden = .failed(failure)
+      mayRecover =
+        isThirdPartySource && failure.isProgramsKind && failure.remedy == nil
+        && counters.checkpointAt != nil
       log.write(.error, message)
       services.totals.countFailure()
       services.logger.warning(
         "a connector run failed",
         metadata: ["connector": "\(connector.name)", "error": "\(message)"])
-    } else {
-      hidden = end
     }
     if end == .done, isRepeating == true, settings.schedule == .continuous {
       let pause = DurationText.format(Schedule.repeatingPause)
@@ -601,7 +660,10 @@ extension ConnectorRunner: RunClient {
           + "this interval, set a schedule such as \"every 10m\".")
     }
     let actions =
-      lifecycle?.ended(hidden, isRepeating: isRepeating == true, now: now, random: &random) ?? []
+      lifecycle?.ended(
+        hidden, isRepeating: isRepeating == true, mayRecover: mayRecover, now: now, random: &random)
+      ?? []
+    for then in exchange(&whenIdle, with: []) { then() }
     if whenOver != nil { return over() }
     execute(actions)
   }

@@ -199,7 +199,8 @@ struct SinkStart {
     var (plan, catalog) = (plan, ConfiguredCatalog())
     if let columns = position.columns { plan.schema = columns.schema(key: plan.primaryKey) }
     catalog.add(
-      plan, generation: position.generation, keepsOlder: !position.isReplacing, sync: sync)
+      plan, hasCursor: plan.needsCursor(keepsTables: keepsTables), generation: position.generation,
+      keepsOlder: !position.isReplacing, sync: sync)
     guard keepsTables else { return catalog }
     var members: JSONObject = [
       "origin": .string(String(stream.createdAt.milliseconds)), "shards": .int(stream.shards.count),

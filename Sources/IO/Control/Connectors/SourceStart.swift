@@ -14,9 +14,12 @@ struct SourceStart {
   ) throws(CatalogMismatch) {
     let routeCounts = Dictionary(streams.map { ($0.name, 1) }, uniquingKeysWith: +)
     for (index, (wanted, stream)) in zip(wanted, streams).enumerated() {
-      let (name, key) = try catalog.add(wanted, from: offer)
+      let (name, key, cursor) = try catalog.add(wanted, from: offer)
       var route = SourceRoute(name: name, stream: stream, key: key)
-      route.isMirrored = wanted.isMirrored
+      (route.isMirrored, route.cursor) = (wanted.isMirrored, cursor)
+      if specification?.readsConfirmations == true {
+        catalog.extend(index, with: ["confirms": true])
+      }
       route.isOnlyWriter = engine.writerCount(of: stream) == 1 && routeCounts[stream.name] == 1
       try Self.check(route, in: catalog)
       if specification?.marksSnapshots == true, catalog.changeStreams.contains(name),
@@ -90,6 +93,9 @@ struct SourceStart {
   /// - Parameter hasPosition: Whether an earlier run has stored a checkpoint, even if it has no state.
   mutating func beginRefreshes(in states: inout SourceStates, hasPosition: Bool) {
     let hasNoState = states.isEmpty
+    for route in routes where route.cursor != nil && !hasPosition {
+      states.notes.restartVersions(in: route.stream)
+    }
     for (index, route) in routes.enumerated()
     where route.fillsUnchanged && states.notes.isAheadOfState {
       catalog.extend(index, with: ["ahead": true])
