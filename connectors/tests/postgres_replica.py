@@ -1,5 +1,6 @@
 """An in-memory replica that source-postgres fills, and helpers that read the source's diagnostics."""
 
+import contextlib
 import json
 import os
 
@@ -54,6 +55,17 @@ class Replica:
             self.take(message)
         return result
 
+    @contextlib.contextmanager
+    def confirming(self):
+        """Starts a run for a host that confirms states."""
+        for stream in self.files()["catalog"]["streams"]:
+            stream["millrace"]["confirms"] = True
+        with host.start("source-postgres", "read", **self.files()) as process:
+            try:
+                yield ConfirmingRun(self, process)
+            finally:
+                process.kill()
+
     def take(self, message):
         trace = message.get("trace", {})
         if message["type"] == "STATE":
@@ -90,6 +102,32 @@ class Replica:
     def table(self, name, schema="public"):
         """Returns the current rows, sorted."""
         return ordered(row for _, row in self.rows.get((schema, name), {}).values() if row is not None)
+
+
+class ConfirmingRun:
+    """A running source whose states the test confirms."""
+
+    def __init__(self, replica, process):
+        self.replica, self.process = replica, process
+        self.positions = []
+        """The WAL position of each state so far."""
+
+    def read_until(self, condition):
+        """Passes messages to the replica until `condition` holds at a state."""
+        for line in self.process.stdout:
+            message = json.loads(line)
+            assert "error" not in message.get("trace", {}), message
+            self.replica.take(message)
+            if message["type"] == "STATE":
+                self.positions.append(message["state"]["global"]["shared_state"]["lsn"])
+                if condition():
+                    return True
+        return False
+
+    def confirm(self, count=None):
+        line = json.dumps({"type": "CONFIRMED", "states": count or len(self.positions)})
+        with contextlib.suppress(BrokenPipeError):
+            os.write(self.process.stdin.fileno(), f"{line}\n".encode())
 
 
 def stream_of(trace):

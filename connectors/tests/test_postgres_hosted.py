@@ -82,6 +82,43 @@ def test_a_server_that_cannot_check_client_connections_is_captured(server, datab
     assert replica.table("item") == table(source, "item")
 
 
+def check(config):
+    [status] = host.run("source-postgres", "check", config=config).all("CONNECTION_STATUS")
+    return status["status"], status["message"]
+
+
+def test_libpq_gets_the_parameters_several_hosts_and_a_socket_directory(server, database, source):
+    with postgres.deaf_port() as port:
+        parameters = {"port": f"{port},{server.port}", "options": "-c search_path=", "channel_binding": "prefer",
+                      "connect_timeout": 30, "application_name": "shop", "replication": "database"}
+        replica = Replica(server, database, host=f"127.0.0.1,{server.directory}", parameters=parameters)
+        replica.sync()
+        assert replica.table("item") == table(source, "item")
+        assert f'at {server.directory}:{server.port} as "postgres" through a Unix socket' in check(replica.config)[1]
+    config = server.config(database)
+    assert "channel binding" in check({**config, "parameters": {"channel_binding": "require"}})[1]
+    del config["database"]
+    assert check(config)[0] == "SUCCEEDED"
+
+
+@pytest.mark.parametrize("name, value, text", [
+    ("passfile", "file", "not allowed"), ("service", "shop", "not allowed"), ("sslkeylogfile", "file", "not allowed"),
+    ("autocommit", "0", "not a connection parameter"), ("dbname", "other", "Set 'database'"),
+    ("channel_binding", "hunter2", '"***"'), ("connect_timeout", "soon", "invalid"), ("keepalives", [], "a string")])
+def test_a_wrong_connection_parameter_is_named(server, database, name, value, text):
+    config = {**server.config(database), "parameters": {name: value, "sslpassword": "hunter2"}}
+    [error] = host.run("source-postgres", "discover", config=config).errors
+    assert error["failure_type"] == "config_error" and name in error["message"] and text in error["message"]
+
+
+def test_check_describes_the_server_and_names_every_table_that_is_not_offered(server, database, source):
+    source.execute("CREATE TABLE empty (); CREATE SCHEMA old; CREATE TABLE old.item ()")
+    findings, warning = check(server.config(database))[1].splitlines()
+    assert findings.startswith(f"Connected to PostgreSQL {source.info.server_version // 10000}.")
+    assert all(part in findings for part in ("without TLS", "failover slot", "without a limit", 'not read: "old"'))
+    assert warning.endswith('"public"."empty"')
+
+
 def test_a_new_slot_fails_over(server, database, source):
     if source.info.server_version < 170000:
         pytest.skip("requires PostgreSQL 17")
@@ -89,13 +126,14 @@ def test_a_new_slot_fails_over(server, database, source):
     assert source.execute("SELECT failover FROM pg_replication_slots WHERE slot_name = %s", [database]).fetchone()[0]
 
 
-def test_a_following_run_ends_long_before_the_server_would_invalidate_its_slot():
+def test_a_following_run_without_confirmations_ends_long_before_the_server_would_invalidate_its_slot():
     server = postgres.Server()
     with open(server.directory / "data/postgresql.conf", "a") as file:
         file.write("max_slot_wal_keep_size = '64MB'\n")
     server.start()
     try:
         replica = Replica(server, "postgres", follow=True)
+        assert "max_slot_wal_keep_size (64MB)" in check(replica.config)[1]
         with server.connect("postgres") as source:
             source.execute(ITEM)
             with host.start("source-postgres", "read", **replica.files()) as process:

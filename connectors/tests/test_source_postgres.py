@@ -166,7 +166,9 @@ def test_a_failed_check_says_what_to_do(server, limited):
     assert "'schemas'" in failure(config, schemas=["nowhere"])
     assert f'ALTER ROLE "{user}" REPLICATION' in failure(config)
     source.execute(f"ALTER ROLE {user} REPLICATION")
-    assert host.run("source-postgres", "check", config=config).all("CONNECTION_STATUS") == [{"status": "SUCCEEDED"}]
+    [status] = host.run("source-postgres", "check", config=config).all("CONNECTION_STATUS")
+    assert status["status"] == "SUCCEEDED" and 'lacks the SELECT privilege on the whole table: "public"."item"' in (
+        status["message"])
 
 
 def test_a_read_without_rights_names_the_sql_to_run(limited):
@@ -216,4 +218,5 @@ def test_the_specification_is_complete():
     [spec] = host.run("source-postgres", "spec").all("SPEC")
     properties = spec["connectionSpecification"]["properties"]
     assert properties["password"]["airbyte_secret"] is True
-    assert json.dumps(spec).count("airbyte_secret") == 1
+    assert properties["parameters"]["properties"]["sslpassword"]["airbyte_secret"] is True
+    assert json.dumps(spec).count("airbyte_secret") == 6

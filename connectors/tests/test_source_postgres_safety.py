@@ -41,6 +41,9 @@ def replica(server, database, source):
 
 def check(replica):
     [status] = host.run("source-postgres", "check", config=replica.config).all("CONNECTION_STATUS")
+    if status["status"] == "SUCCEEDED":  # the first line describes the server
+        advice = status.pop("message").partition("\n")[2]
+        status.update({"message": advice} if advice else {})
     return status
 
 

@@ -19,6 +19,8 @@ KEY_BYTES_MAX = 16 << 10  # more than the JSON of a key that a database can inde
 ENVELOPE_BYTES = 256  # allowance for what a host adds to a record besides its key
 REREAD_PAUSE_SECONDS_MIN = 1.0
 ROW_SKIPPED, KEY_CHANGED = "row_skipped", "key_changed"
+REFUSED = "refused"
+"""The `snapshot` in the state of a stream that could not be added. Such a state only reports the reason."""
 UNREPAIRABLE_GAPS = {ROW_SKIPPED, KEY_CHANGED}
 REFRESH_STEPS = "set 'mirror' on the streams and call :reset"
 
@@ -45,6 +47,18 @@ def config_for_run(config: Mapping[str, Any], catalog: Mapping[str, Any]) -> dic
     """Turns off `follow` during a refresh, because the host deletes the missing keys only when the run has ended."""
     is_refresh = any((stream.get("millrace") or {}).get("refresh") for stream in catalog["streams"])
     return {**config, "follow": config["follow"] and not is_refresh}
+
+
+def global_state(states: list[dict[str, Any]]) -> dict[str, Any]:
+    """The body of the GLOBAL state among `states`. Empty if there is none."""
+    return next((state["global"] for state in states if state.get("type") == "GLOBAL"), {})
+
+
+def saved_stream_states(states: list[dict[str, Any]]) -> dict[Name, dict[str, Any]]:
+    """The state of each stream that has one, by namespace and name."""
+    saved = global_state(states)
+    return {(one["stream_descriptor"].get("namespace"), one["stream_descriptor"]["name"]): one["stream_state"]
+            for one in saved.get("stream_states", []) if one.get("stream_state") and saved.get("shared_state")}
 
 
 class SourceTable(Protocol):
@@ -118,11 +132,9 @@ class Checkpoints(RowSender):
 
     def __init__(self, states: list[dict[str, Any]], config: Mapping[str, Any], output: Output, marks: Marks) -> None:
         super().__init__(config, output)
-        saved: dict[str, Any] = next((state["global"] for state in states if state.get("type") == "GLOBAL"), {})
-        self.saved_position: dict[str, Any] = saved.get("shared_state") or {}
-        self.saved_streams: dict[tuple[str, str], dict[str, Any]] = {
-            (one["stream_descriptor"].get("namespace"), one["stream_descriptor"]["name"]): one["stream_state"]
-            for one in saved.get("stream_states", []) if one.get("stream_state") and self.saved_position}
+        self.saved_position: dict[str, Any] = global_state(states).get("shared_state") or {}
+        self.saved_streams = {name: state for name, state in saved_stream_states(states).items()
+                              if state.get("snapshot") != REFUSED}
         self._gaps: dict[tuple[str, str], dict[str, str]] = {
             name: dict(state.get("gaps", {})) for name, state in self.saved_streams.items()}
         self._gap_times_ms: dict[tuple[str, str], dict[str, int]] = {

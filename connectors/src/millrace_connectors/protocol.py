@@ -22,6 +22,7 @@ import threading
 import time
 import traceback
 import urllib.parse
+from typing import NamedTuple
 
 FLUSH_SECONDS = 1.0
 OUTPUT_BUFFER_BYTES = 1 << 18
@@ -61,12 +62,19 @@ class TransientError(ConnectorError):
     failure_type = "transient_error"
 
 
+class CheckResult(NamedTuple):
+    """The lines of a successful check's message."""
+
+    findings: str
+    warnings: list[str]
+
+
 class Connector:
     """The commands of one connector. `config` always has the defaults of spec.json filled in."""
 
     folder: pathlib.Path
 
-    def check(self, config: dict, output: Output) -> str | None:
+    def check(self, config: dict, output: Output) -> CheckResult | str | None:
         """Raises if the connector cannot work with `config`. May return a warning for the SUCCEEDED status."""
         raise NotImplementedError
 
@@ -82,6 +90,9 @@ class Connector:
         """Stores the messages that arrive on the file `descriptor` until its end."""
         raise ConfigError("this connector is a source and does not support 'write'")
 
+    def release(self, config: dict, state: list, output: Output) -> None:
+        """Frees what the connector holds in the other system, before it is deleted. Raises if something remains."""
+
 
 def encode(value) -> bytes:
     """Compact JSON in ASCII, so that any Python string can be sent; refuses NaN and the infinities."""
@@ -96,6 +107,7 @@ class Output:
         self._secrets: list = []
         self._prefixes: dict = {}
         self._warnings: set = set()
+        self.state_count = 0
         self._closing = threading.Event()
         self._flusher = threading.Thread(target=self._flush_regularly, daemon=True)
         self._flusher.start()
@@ -117,6 +129,7 @@ class Output:
 
     def state(self, state: dict) -> None:
         """Sends a STATE at once: all records sent before it are covered by it."""
+        self.state_count += 1
         self.message({"type": "STATE", "state": state})
         self._file.flush()
 
@@ -272,14 +285,26 @@ def parse(arguments: list | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="An Airbyte connector that uses JSON lines on stdin and stdout.")
     commands = parser.add_subparsers(dest="command", required=True)
     options = {"spec": [], "check": ["config"], "discover": ["config"], "read": ["config", "catalog"],
-               "write": ["config", "catalog"]}
+               "write": ["config", "catalog"], "release": ["config"]}
     for name, files in options.items():
         command = commands.add_parser(name)
         for file in files:
             command.add_argument(f"--{file}", required=True, metavar="FILE")
-        if name == "read":
+        if name in ("read", "release"):
             command.add_argument("--state", metavar="FILE")
     return parser.parse_args(arguments)
+
+
+def report_success(result: CheckResult | str | None, output: Output) -> None:
+    findings, warnings = result if isinstance(result, CheckResult) else ("", [result or ""])
+    lines = [("INFO", findings), *(("WARN", warning) for warning in warnings)]
+    status = {"status": "SUCCEEDED"}
+    for level, text in lines:
+        if text:
+            output.log(level, text)
+    if message := "\n".join(text for _, text in lines if text):
+        status["message"] = output.redact(message)
+    output.message({"type": "CONNECTION_STATUS", "connectionStatus": status})
 
 
 def perform(connector: Connector, arguments: argparse.Namespace, output: Output) -> None:
@@ -291,11 +316,10 @@ def perform(connector: Connector, arguments: argparse.Namespace, output: Output)
     output.hide(secrets_of(config, schema))
     config = configured(config, schema)
     if arguments.command == "check":
-        status = {"status": "SUCCEEDED"}
-        if warning := connector.check(config, output):
-            output.log("WARN", warning)
-            status["message"] = output.redact(warning)
-        output.message({"type": "CONNECTION_STATUS", "connectionStatus": status})
+        report_success(connector.check(config, output), output)
+    elif arguments.command == "release":
+        connector.release(config, load_state(arguments.state), output)
+        report_success(None, output)
     elif arguments.command == "discover":
         output.message({"type": "CATALOG", "catalog": {"streams": connector.discover(config, output)}})
     elif arguments.command == "read":
@@ -307,7 +331,7 @@ def perform(connector: Connector, arguments: argparse.Namespace, output: Output)
 def main(connector: Connector, arguments: list | None = None) -> int:
     """Runs one command and returns its exit code: 1 after a TRACE that says why, 0 for all else.
 
-    A `check` that fails exits with 0 and a CONNECTION_STATUS of FAILED.
+    A `check` or `release` that fails exits with 0 and a CONNECTION_STATUS of FAILED.
     """
     parsed = parse(arguments)
     output = Output(sys.stdout.fileno())
@@ -319,7 +343,7 @@ def main(connector: Connector, arguments: list | None = None) -> int:
         except BrokenPipeError:
             raise
         except Exception as error:
-            if parsed.command == "check":
+            if parsed.command in ("check", "release"):
                 status = {"status": "FAILED", "message": output.redact(describe(error)), **remedy_of(error)}
                 output.message({"type": "CONNECTION_STATUS", "connectionStatus": status})
             else:

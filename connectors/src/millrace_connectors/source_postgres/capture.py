@@ -1,19 +1,22 @@
 """Change data capture: a snapshot of each new stream, then what changes, up to now or for as long as it may follow."""
 from __future__ import annotations
 
+import math
 import time
 from typing import Callable
 
 from ..cdc import KEY_CHANGED, send_changes
 from ..marks import Marks
 from ..protocol import ConfigError, Output, TransientError
-from . import history, publication, replication
+from . import admission, history, publication, replication
 from .changes import Changes
+from .confirmations import Confirmations
 from .connection import connect
 from .fingerprint import Drift, compare, fingerprint
 from .log import LogReader
+from .parameters import pinned
 from .problems import describe, omissions, publication_warnings, stream_warnings
-from .progress import Progress
+from .progress import UNCONFIRMED_BYTES_MAX, Progress
 from .snapshot import copy_table
 from .tables import Table
 
@@ -26,18 +29,25 @@ SLICE_SECONDS = 1.0
 """How long outdated tables are read before the changes of all tables are sent again."""
 REREAD_ROUNDS_MAX = 3
 """How often a run without `follow` starts snapshots of outdated tables. The next run repairs later gaps."""
+CONFIRMATION_SECONDS = 10.0
+"""How long a run waits at its end for the host to store the last state."""
 
 
-def capture(config: dict, tables: list[Table], states: list, output: Output, marks: Marks) -> None:
-    """Reads `tables` from where `states` left off."""
+def capture(config: dict, tables: list[Table], states: list, output: Output, marks: Marks,
+            confirmations: Confirmations, refusals: dict[admission.StreamName, str]) -> None:
+    """Reads `tables` from where `states` left off. `refusals` are the streams that are left out."""
     with connect(config) as connection:
+        config = pinned(config, connection.info)
         replication.check_server(connection, config["replication"]["slot"])
         replication.lock(connection, config["replication"]["slot"])
-        run = Capture(connection, config, tables, Progress(states, config, output, marks), output)
+        progress = Progress(states, config, output, marks, confirmations)
+        progress.refuse(refusals)
+        run = Capture(connection, config, tables, progress, output, confirmations, list(refusals))
         try:
             run.run()
         finally:
             run.close_log()
+        run.confirm_last_state()
 
 
 class Capture:
@@ -47,8 +57,11 @@ class Capture:
     the same state that schedules the resulting copy. An interrupted run therefore detects the same DDL again.
     """
 
-    def __init__(self, connection, config: dict, tables: list[Table], progress: Progress, output: Output):
+    def __init__(self, connection, config: dict, tables: list[Table], progress: Progress, output: Output,
+                 confirmations: Confirmations, refused: list[admission.StreamName]):
         self.connection = connection
+        self.confirmations = confirmations
+        self.refused = refused
         self.config = config
         self.progress = progress
         self.output = output
@@ -60,10 +73,15 @@ class Capture:
 
     def run(self) -> None:
         self.prepare()
-        megabytes = replication.follow_megabytes(self.connection, self.config["follow_megabytes_max"])
-        follow_end = self.progress.lsn + (megabytes << 20)
+        follow_end = math.inf
+        if not self.confirmations.is_enabled:
+            megabytes = replication.follow_megabytes(self.connection, self.config["follow_megabytes_max"])
+            follow_end = self.progress.lsn + (megabytes << 20)
         self.progress.send()  # before any record, so that a host that keeps records also gets their deletes
-        self.copy(self.copying_tables())
+        # A following run alternates between marked snapshots and the WAL, so that the other tables stay current and
+        # the slot advances.
+        alternating = self.progress.marks.open if self.config["follow"] and self.confirmations.is_enabled else set()
+        self.copy([table for table in self.copying_tables() if (table.schema, table.name) not in alternating])
         self.reconcile()
         if self.config["follow"]:
             return self.follow(follow_end)
@@ -75,7 +93,7 @@ class Capture:
                 self.restart_outdated()
                 self.finish_snapshots()
 
-    def follow(self, end: int) -> None:
+    def follow(self, end: float) -> None:
         progress = self.progress
         self.deadline = min(self.deadline, time.monotonic() + self.config["follow_minutes_max"] * 60)
         while True:
@@ -83,10 +101,27 @@ class Capture:
                 self.restart_outdated()
             self.advance_snapshots()
             if not self.copying_tables():
-                self.read_log(end, lambda: time.monotonic() > self.deadline or self.poll() or progress.is_reread_due)
-            if progress.lsn >= end or time.monotonic() > self.deadline:
+                self.read_log(end, lambda: self.is_over or self.poll() or progress.is_reread_due)
+            if progress.lsn >= end or self.is_over:
                 return self.finish_snapshots()
             self.reconcile()
+
+    @property
+    def is_over(self) -> bool:
+        return time.monotonic() > self.deadline or self.confirmations.has_ended
+
+    def confirm_last_state(self) -> None:
+        """Frees the WAL of this run, because the next one may be hours away. Waits for the host only if it is much."""
+        if not self.confirmations.is_enabled:
+            return
+        slot = replication.Slot(self.connection, self.config["replication"]["slot"])
+        slot.require(self.progress.lsn)
+        if self.progress.lsn - slot.confirmed >= UNCONFIRMED_BYTES_MAX:
+            self.confirmations.wait(self.progress.lsn, CONFIRMATION_SECONDS)
+        if (lsn := self.confirmations.lsn) > slot.confirmed:
+            # PostgreSQL discards WAL only up to a restart point that it decodes after the position was confirmed.
+            for _ in range(2):
+                slot.advance(self.connection, lsn)
 
     def inspect(self) -> None:
         """Reloads the catalogs. Raises ConfigError if the tables cannot be captured safely."""
@@ -241,6 +276,10 @@ class Capture:
             self.deadline = min(self.deadline, time.monotonic() + UNPUBLISHED_SECONDS)
             self.output.warn_once(f"{table.title} was removed from the publication {before.title}, so its changes are"
                                   " missing. The table will be copied again when it is added back, or by the next run")
+        refusals = admission.refusals(self.connection, self.config, self.refused)
+        self.progress.refuse(refusals)
+        if len(refusals) < len(self.refused):
+            self.deadline = 0.0  # the next run adds the table
         return bool(self.changed_tables())
 
     def changed_tables(self) -> list[Table]:
@@ -294,12 +333,15 @@ class Capture:
         saved = self.progress[table].fingerprint
         return compare(saved, self.catalog, table) if saved else Drift()
 
-    def read_log(self, end: int, should_stop: Callable[[], bool] = lambda: False) -> None:
+    def read_log(self, end: float, should_stop: Callable[[], bool] = lambda: False) -> None:
         """Keeps the log open afterwards, because a new reader decodes the WAL again from the slot's position."""
         if not self.log:
             settings = self.config["replication"]
-            self.log = (LogReader(self.config, settings["slot"], settings["publication"], self.progress.lsn),
+            self.log = (LogReader(self.config, settings["slot"], settings["publication"], self.progress.lsn,
+                                  self.confirmations),
                         Changes(self.connection, self.config, self.tables, self.progress, self.output))
+            # PostgreSQL silently starts at the slot's position if another client has advanced it.
+            replication.Slot(self.connection, settings["slot"]).require(self.progress.lsn)
         reader, changes = self.log
 
         def between_transactions() -> bool:

@@ -2,11 +2,13 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Iterator
 
 import psycopg
 
 from ..protocol import ConfigError, ConnectorError, RefreshRequired, TransientError
+from .parameters import address, connection_string
 
 VERSION_MIN = 130000  # wal_status of slots, publish_via_partition_root
 SETTINGS = {
@@ -39,6 +41,9 @@ CONFIG_TEXTS = {
     "authentication failed": "28", "no pg_hba.conf entry": "28", "no password supplied": "28",
     "does not exist": "3D000",
 }
+INVALID_PARAMETER = re.compile(r'invalid ("?\w+"? value|integer value|port number)|could not match \d+ |weak sslmode')
+PROXIES: set[str] = set()
+"""The connection strings that lead to a proxy, so that each one is probed only once."""
 
 
 def connect(config: dict, **options) -> psycopg.Connection:
@@ -52,8 +57,8 @@ def connect(config: dict, **options) -> psycopg.Connection:
     is_pooled = is_behind_pooler(connection, config)
     if is_pooled and config["replication"]["method"] == "cdc":
         connection.close()
-        raise ConfigError(f"{config['host']}:{config['port']} is a connection pooler, but change data capture requires"
-                          " a direct connection. Set 'host' and 'port' to those of PostgreSQL itself")
+        raise ConfigError(f"{address(config)} is a connection pooler, but change data capture requires a direct"
+                          " connection. Set 'host' and 'port' to those of PostgreSQL itself")
     if is_pooled:
         connection.prepare_threshold = None
         connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
@@ -67,24 +72,30 @@ def connect(config: dict, **options) -> psycopg.Connection:
 
 
 def open_connection(config: dict, **options) -> psycopg.Connection:
-    return psycopg.connect(
-        host=config["host"], port=config["port"], dbname=config["database"], user=config["username"],
-        password=config.get("password"), sslmode=config["ssl_mode"], sslrootcert=config.get("ssl_root_certificate"),
-        connect_timeout=20, application_name="source-postgres", keepalives_idle=30, autocommit=True,
-        **options)
+    try:
+        return psycopg.connect(connection_string(config), autocommit=True, **options)
+    except psycopg.Error as error:
+        if isinstance(error, psycopg.ProgrammingError) or INVALID_PARAMETER.search(str(error)):
+            raise ConfigError(f"The connection parameters are invalid: {error}") from error
+        raise
 
 
 def is_behind_pooler(connection: psycopg.Connection, config: dict) -> bool:
     """Poolers and proxies announce a process ID of their own. Only a proxy passes any startup option to the server."""
     if connection.execute("SELECT pg_backend_pid()").fetchone() == (connection.info.backend_pid,):
         return False
+    if connection_string(config) in PROXIES:
+        return False
     try:
         with open_connection(config, options=f"{connection.info.options} -c millrace.probe=on".strip()) as probe:
-            return probe.execute("SELECT current_setting('millrace.probe', true)").fetchone() != ("on",)
+            if probe.execute("SELECT current_setting('millrace.probe', true)").fetchone() != ("on",):
+                return True
     except psycopg.OperationalError as error:
         if "support" not in str(error):  # PgBouncer: "unsupported startup parameter"
             raise
         return True
+    PROXIES.add(connection_string(config))
+    return False
 
 
 @contextlib.contextmanager
@@ -111,7 +122,7 @@ def explain(error: psycopg.Error, config: dict) -> ConnectorError:
     if state is None and isinstance(error, psycopg.OperationalError):  # while connecting there is only text
         state = next((state for part, state in CONFIG_TEXTS.items() if part in text), None)
         if state is None:
-            return TransientError(f"cannot connect to {config['host']}:{config['port']}: {text}."
+            return TransientError(f"cannot connect to {address(config)}: {text}."
                                   " Check 'host', 'port' and 'ssl_mode', and check that the server is running.")
     advice = CONFIG_STATES.get(state) or CONFIG_STATES.get((state or "")[:2])
     if advice:

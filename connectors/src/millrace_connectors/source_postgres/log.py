@@ -1,4 +1,4 @@
-"""Reads the server's log by its replication protocol, and confirms nothing.
+"""Reads the server's log by its replication protocol, and confirms the positions that the host has stored.
 
 The protocol: https://www.postgresql.org/docs/current/protocol-replication.html. `pg_logical_slot_get_changes` would do
 with SQL alone, but each call decodes again from the start of the oldest open transaction.
@@ -15,6 +15,7 @@ from psycopg import errors, pq, sql
 
 from ..cdc import REFRESH_STEPS
 from ..protocol import RefreshRequired, TransientError
+from .confirmations import Confirmations
 from .connection import connect
 from .replication import IN_USE_SECONDS, format_lsn
 
@@ -42,8 +43,11 @@ class LogReader:
     `position` is a place such that all transactions committed before it have been read.
     """
 
-    def __init__(self, config: dict, slot: str, publication: str, start: int):
+    def __init__(self, config: dict, slot: str, publication: str, start: int,
+                 confirmations: Confirmations | None = None):
         self.position = start
+        self._confirmations = confirmations
+        self._confirmed = 0
         self._connection = connect(config, replication="database", cursor_factory=psycopg.ClientCursor)
         self._server = self._connection.pgconn
         command = sql.SQL("START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names {})").format(
@@ -69,6 +73,8 @@ class LogReader:
         """Each message with its place in the log, for ever; None whenever there is no more for the moment."""
         told = 0.0
         while True:
+            if self._confirmations and self._confirmations.lsn > self._confirmed:
+                self._confirm(self._confirmations.lsn)
             size, data = self._server.get_copy_data(1)
             if size > 0 and data[0] == DATA:
                 yield PLACE.unpack_from(data, 1)[0], bytes(data[DATA_HEADER_BYTES:])
@@ -87,9 +93,15 @@ class LogReader:
                     continue
                 self._server.consume_input()
 
-    def _tell(self) -> None:
-        """Says what was received, of which nothing is durable, and asks how far the server is."""
-        self._server.put_copy_data(STATUS.pack(b"r", self.position, 0, 0, 0, 1))
+    def _confirm(self, lsn: int) -> None:
+        """Advances the slot. The next status has no flush position, or a shutdown would wait for the host."""
+        self._server.put_copy_data(STATUS.pack(b"r", max(self.position, lsn), lsn, lsn, 0, 0))
+        self._confirmed = lsn
+        self._tell(asks=False)
+
+    def _tell(self, asks: bool = True) -> None:
+        """Says what was received, and with `asks` requests the server's position."""
+        self._server.put_copy_data(STATUS.pack(b"r", self.position, 0, 0, 0, asks))
         self._server.flush()
 
     def _ended(self) -> None:

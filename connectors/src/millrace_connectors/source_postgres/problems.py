@@ -25,6 +25,12 @@ SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamesp
 WHERE nspname = ANY(%s) AND relkind IN ('r', 'p') AND NOT relispartition AND NOT has_table_privilege(c.oid, 'SELECT')
 ORDER BY nspname, relname"""
 
+UNSUPPORTED = """
+SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE nspname = ANY(%s) AND NOT relispartition AND c.oid <> ALL(%s::oid[]) AND relpersistence <> 't'
+  AND (relkind = 'f' OR relkind IN ('r', 'p') AND has_table_privilege(c.oid, 'SELECT'))
+ORDER BY nspname, relname"""
+
 
 class Problem(NamedTuple):
     text: str
@@ -64,10 +70,22 @@ def describe_unreadable(connection: Connection, schemas: list[str]) -> str:
     if not titles:
         return ""
     user = quote(connection.info.user)
-    more = f" and {len(titles) - PROBLEMS_MAX} more" if len(titles) > PROBLEMS_MAX else ""
     return (f"These tables are not available as streams, because the user {user} lacks the SELECT privilege on the"
-            f" whole table: {', '.join(titles[:PROBLEMS_MAX])}{more}. To read one, run: GRANT SELECT ON <table>"
-            f" TO {user}")
+            f" whole table: {listed(titles)}. To read one, run: GRANT SELECT ON <table> TO {user}")
+
+
+def describe_unsupported(connection: Connection, schemas: list[str], offered: Iterable[Table]) -> str:
+    """Names the tables that are neither `offered` nor unreadable, if any."""
+    titles = [quote(*names) for names in connection.execute(UNSUPPORTED, [schemas, [table.oid for table in offered]])]
+    if not titles:
+        return ""
+    return ("These tables are not available as streams, because they are foreign tables or have no columns to read:"
+            f" {listed(titles)}")
+
+
+def listed(titles: list[str]) -> str:
+    more = f" and {len(titles) - PROBLEMS_MAX} more" if len(titles) > PROBLEMS_MAX else ""
+    return ", ".join(titles[:PROBLEMS_MAX]) + more
 
 
 def inheritance_warnings(connection: Connection, tables: list[Table]) -> list[str]:

@@ -34,11 +34,7 @@ def verify(connection: Connection, catalog: Catalog, tables: list[Table]) -> Non
             *publication_problems(catalog)])
 
 
-def publish(connection: Connection, catalog: Catalog, tables: list[Table]) -> bool:
-    """Adds `tables`, which must have passed `verify`, to the publication. Returns whether the publication changed.
-
-    Raises ConfigError with the SQL to run if the user lacks the privileges.
-    """
+def statements_to_publish(catalog: Catalog, tables: list[Table]) -> list[str]:
     publication = catalog.publication
     definitions = [catalog.definitions[table.oid] for table in tables]
     missing = ", ".join(one.publication_title for one in definitions if not catalog.published_as(one))
@@ -51,6 +47,15 @@ def publish(connection: Connection, catalog: Catalog, tables: list[Table]) -> bo
                           f" WITH (publish_via_partition_root = true{generated})")
     elif missing:
         statements.append(f"ALTER PUBLICATION {publication.title} ADD TABLE {missing}")
+    return statements
+
+
+def publish(connection: Connection, catalog: Catalog, tables: list[Table]) -> bool:
+    """Adds `tables`, which must have passed `verify`, to the publication. Returns whether the publication changed.
+
+    Raises ConfigError with the SQL to run if the user lacks the privileges.
+    """
+    publication, statements = catalog.publication, statements_to_publish(catalog, tables)
     if not statements:
         return False
     script = "; ".join(statements)

@@ -1,6 +1,7 @@
 """Creates, checks and advances the replication slot of change data capture.
 
-The slot only ever moves to the place that the host's state names, so that whatever the host lost can be read again.
+The slot only ever moves to the position of a state that the host has stored, so that whatever the host lost can be
+read again.
 """
 from __future__ import annotations
 
@@ -12,6 +13,7 @@ from ..cdc import REFRESH_STEPS
 from ..protocol import ConfigError, Output, RefreshRequired, TransientError
 
 IN_USE_SECONDS = 30
+FAILOVER_VERSION_MIN = 170000
 
 
 def format_lsn(lsn: int) -> str:
@@ -66,7 +68,7 @@ def settled_lsn(connection, output: Output) -> int:
 
 
 def follow_megabytes(connection, configured: int) -> int:
-    """How much WAL a run may follow. The slot advances only between runs, and must stay within the server's limit."""
+    """How much WAL a run may follow if its host confirms nothing, so that the slot advances only between runs."""
     limit = value(connection, "SELECT setting::int FROM pg_settings WHERE name = 'max_slot_wal_keep_size'")
     # A slot also retains the WAL since the last checkpoint or so before its position, and the next run starts late.
     return configured if limit < 0 else min(configured, max(1, limit // 4))
@@ -90,11 +92,14 @@ def check_server(connection, slot: str) -> None:
             raise
 
 
+def try_lock(connection, slot: str) -> bool:
+    """Keeps all other runs off the slot until the connection ends. Returns False if another run has the lock."""
+    return value(connection, "SELECT pg_try_advisory_lock(hashtext('millrace source-postgres'), hashtext(%s))", [slot])
+
+
 def lock(connection, slot: str) -> None:
-    """Keeps all other runs off the slot until the connection ends."""
     deadline = time.monotonic() + IN_USE_SECONDS
-    while not value(connection, "SELECT pg_try_advisory_lock(hashtext('millrace source-postgres'), hashtext(%s))",
-                    [slot]):
+    while not try_lock(connection, slot):
         if time.monotonic() > deadline:
             raise TransientError(f"the slot '{slot}' is in use by another run of source-postgres. Stop that run, or"
                                  " configure a different 'slot'")
@@ -124,7 +129,7 @@ class Slot:
 
     def create(self, connection, output: Output) -> None:
         output.log("INFO", f"creating the replication slot '{self.name}'; this waits for open transactions to finish")
-        failover = ", failover => true" if connection.info.server_version >= 170000 else ""
+        failover = ", failover => true" if connection.info.server_version >= FAILOVER_VERSION_MIN else ""
         connection.execute(f"SELECT pg_create_logical_replication_slot(%s, 'pgoutput'{failover})", [self.name])
 
     def require(self, lsn: int) -> None:
@@ -136,8 +141,9 @@ class Slot:
         if lsn < self.confirmed:
             raise RefreshRequired(
                 f"the saved state is at {format_lsn(lsn)}, but the slot '{self.name}' has already advanced to"
-                f" {format_lsn(self.confirmed)}, so the changes in between are lost. Refresh all streams"
-                f" ({REFRESH_STEPS}), and make sure that no other program uses the slot")
+                f" {format_lsn(self.confirmed)}, so the changes in between are lost. Either the state was restored from"
+                " a backup, or another program uses the slot. If one does, configure a different 'slot'. Then refresh"
+                f" all streams ({REFRESH_STEPS})")
 
     def advance(self, connection, lsn: int) -> None:
         """Lets the server discard the WAL before `lsn`, which the host has confirmed."""
