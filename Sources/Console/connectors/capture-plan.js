@@ -3,66 +3,12 @@ import { ApiError, call, etagOf, path, send } from "../core/api.js";
 import { FieldError } from "../ui/form.js";
 import { nameFrom } from "../ui/inputs.js";
 import { allItems } from "../ui/resource.js";
+import { POSTGRES, isSameServer, parseURL } from "./database-url.js";
 import { qualifiedName } from "./model.js";
 
 /** @typedef {import("./model.js").SourceStream} SourceStream */
 /** @typedef {{name: string, namespace?: string | null}} TableName */
-/** @typedef {{type: string, config: Record<string, any>}} Database */
-
-const URL_PATTERN =
-  /^(postgres(?:ql)?|mysql|mariadb):\/\/(?:([^:/?#]*)(?::([^/?#]*))?@)?(?:\[([^\]]+)\]|([^:/?#@]+))(?::(\d+))?\/([^?#@]+)(?:\?([^#@]*))?$/i;
-const SETTINGS_BY_PARAMETER = new Map([
-  ["sslmode", "ssl_mode"],
-  ["ssl-mode", "ssl_mode"],
-  ["sslrootcert", "ssl_root_certificate"],
-  ["ssl-ca", "ssl_root_certificate"],
-  ["user", "username"],
-  ["password", "password"],
-]);
-/** The TLS modes of MySQL's clients, and the names that the sources use. */
-const SSL_MODES = new Map([
-  ["disabled", "disable"],
-  ["preferred", "prefer"],
-  ["required", "require"],
-  ["verify_ca", "verify-ca"],
-  ["verify_identity", "verify-full"],
-]);
-const POSTGRES = "source-postgres";
-
-/** @param {string} type */
-const defaultPort = type => (type === POSTGRES ? 5432 : 3306);
-
-/** @param {string} text */
-function decoded(text) {
-  try {
-    return decodeURIComponent(text);
-  } catch {
-    throw new FieldError("url", "The URL has invalid percent-encoding. Write a percent sign as %25.");
-  }
-}
-
-/** @param {string} text @returns {Database} */
-function parseURL(text) {
-  const [, scheme, user, password, address, host, port, database, query] = URL_PATTERN.exec(text.trim()) ?? [];
-  if (!scheme)
-    throw new FieldError("url", "Enter a URL like postgres://USER@HOST:PORT/DATABASE or mysql://USER@HOST/DATABASE.");
-  const type = /^p/i.test(scheme) ? POSTGRES : "source-mysql";
-  /** @type {Record<string, any>} */
-  const config = { host: decoded(address ?? host), port: Number(port ?? defaultPort(type)), database: decoded(database) };
-  if (user) config.username = decoded(user);
-  if (password !== undefined) config.password = decoded(password);
-  for (const parameter of query?.split("&").filter(Boolean) ?? []) {
-    const [name, ...value] = parameter.split("=");
-    const setting = SETTINGS_BY_PARAMETER.get(name);
-    if (!setting)
-      throw new FieldError("url", `The URL can have only the parameters ${[...SETTINGS_BY_PARAMETER.keys()].join(", ")}.`);
-    config[setting] = decoded(value.join("="));
-  }
-  if (!config.username) throw new FieldError("url", "The URL has no user name.");
-  const mode = config.ssl_mode?.toLowerCase();
-  if (mode) config.ssl_mode = SSL_MODES.get(mode) ?? mode;
-  return { type, config };
-}
+/** @typedef {import("./database-url.js").Database} Database */
 
 /**
  * Replaces each character that a name cannot have with `_`, and adds `t` before a leading punctuation mark.
@@ -75,12 +21,6 @@ function resourceName(text) {
 /** @param {TableName} a @param {TableName} b */
 export function isSameTable(a, b) {
   return a.name === b.name && (!a.namespace || !b.namespace || a.namespace === b.namespace);
-}
-
-/** @param {Database} database @param {{type: string, config: Record<string, any> | null}} connector */
-function isSameServer({ type, config }, connector) {
-  const { host, port = defaultPort(type) } = connector.config ?? {};
-  return connector.type === type && host === config.host && port === config.port;
 }
 
 /**
@@ -108,6 +48,7 @@ async function configure(database, name, existing, schemas) {
   /** @type {Record<string, any>} */
   const config = { ...(existing?.config ?? { follow: true }), ...database.config };
   if (database.type !== POSTGRES) return config;
+  if (config.parameters) config.parameters = { ...existing?.config?.parameters, ...config.parameters };
   config.schemas = [...new Set([...(existing ? config.schemas ?? ["public"] : []), ...schemas])];
   if (existing) return config;
   const slot = `millrace_${name.toLowerCase().replace(/\W/g, "_")}`.slice(0, 63);
@@ -130,10 +71,11 @@ function runSource(type, action, body) {
  * Returns why a discovered table cannot be captured, or "".
  * @param {Record<string, any>} table
  */
-function obstacle({ source_defined_primary_key: key, supported_sync_modes: modes }) {
+function obstacle({ source_defined_primary_key: key, supported_sync_modes: modes, millrace }) {
+  if (millrace?.obstacle) return millrace.obstacle;
   if (!key?.length) return "It has no primary key, or only a deferrable one. Add a primary key, and capture it again.";
   if (modes.includes("incremental")) return "";
-  return "The database does not log all of its changes. Set its REPLICA IDENTITY, or see allow_partial_tables.";
+  return "The database does not log all of its changes. See the source's README.";
 }
 
 /**
@@ -219,7 +161,7 @@ export async function planCapture(values) {
   const database = parseURL(values.url);
   if (values.password) database.config.password = values.password;
   const { type } = database;
-  const name = values.name.trim() ? nameFrom(values) : resourceName(database.config.database);
+  const name = values.name.trim() ? nameFrom(values) : resourceName(database.config.database ?? "postgres");
   const prefix = values.prefix.trim() && nameFrom(values, "prefix");
   const home = type === POSTGRES ? "public" : database.config.database;
   const wanted = parseTables(values.tables, type === POSTGRES);
@@ -239,7 +181,10 @@ export async function planCapture(values) {
   const request = found
     ? { method: "PATCH", headers: { "If-Match": etagOf(found.headers) }, body: settings }
     : { method: "PUT", body: { type, ...settings } };
-  return { name, missing, request, warnings: message ? [message, ...skipped] : skipped };
+  /** @type {string[]} */
+  const lines = message?.split("\n") ?? [];
+  const findings = lines[0]?.startsWith("Connected to ") ? lines.shift() : undefined;
+  return { name, missing, request, findings, warnings: [...lines, ...skipped] };
 }
 
 /**

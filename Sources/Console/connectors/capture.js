@@ -11,13 +11,17 @@ import { view } from "../ui/view.js";
 import { applyCapture, isSameTable, planCapture } from "./capture-plan.js";
 import { qualifiedName } from "./model.js";
 
-/** @typedef {import("./model.js").SourceStream & {phase: keyof typeof PHASES, status?: Record<string, any>}} Progress */
+/**
+ * @typedef {import("./model.js").SourceStream &
+ *   {phase: keyof typeof PHASES, status?: Record<string, any>, refusal?: string}} Progress
+ */
 
 const PHASES = /** @type {const} */ ({
   waiting: ["Waiting", "neutral"],
   copying: ["Copying", "info"],
   copied: ["Copied", "good"],
   stopped: ["Retrying", "warn"],
+  refused: ["Not captured", "bad"],
 });
 
 function fields() {
@@ -67,7 +71,11 @@ async function loadProgress(name, earlier, signal) {
       tables.push(copied);
       continue;
     }
-    const snapshot = states.find(state => isSameTable(state.stream_descriptor, route))?.stream_state?.snapshot;
+    const { snapshot, gaps } = states.find(state => isSameTable(state.stream_descriptor, route))?.stream_state ?? {};
+    if (snapshot === "refused") {
+      tables.push({ ...route, phase: "refused", refusal: gaps.not_captured });
+      continue;
+    }
     const status = await call({ path: path`/v1/streams/${route.stream}/table` }, signal);
     // Under constant writes, the lag may never be zero.
     const isLoaded = status.loading === false || (status.loading === undefined && (status.lag ?? "0") === "0");
@@ -104,9 +112,9 @@ function progress(name, signal) {
       ),
     render({ connector, tables }) {
       latest = tables;
-      const slot = connector.config?.replication?.slot;
       return [
         h("div", { role: "status" }, summary(connector, tables)),
+        warningsNotice(tables.flatMap(({ refusal }) => refusal ?? [])),
         table({
           label: "Tables",
           rows: tables,
@@ -118,14 +126,6 @@ function progress(name, signal) {
             { title: "Rows", numeric: true, cell: ({ status }) => (status?.rows ? count(status.rows) : "–") },
           ],
         }),
-        slot &&
-          h(
-            "p",
-            { class: "muted" },
-            "If you delete the source later, also run ",
-            h("code", null, `SELECT pg_drop_replication_slot('${slot}')`),
-            ", or PostgreSQL keeps its log until the disk is full.",
-          ),
         h("div", { class: "row" }, button("Open the source", href("connectors", name))),
       ];
     },
@@ -144,7 +144,8 @@ export function capturePage({ query, signal }) {
     await applyCapture(plan);
     if (signal.aborted) return;
     rememberQuery({ new: null, snapshot: plan.name });
-    replace(content, warningsNotice(plan.warnings), progress(plan.name, signal));
+    const findings = plan.findings && notice("info", plan.findings);
+    replace(content, findings, warningsNotice(plan.warnings), progress(plan.name, signal));
   }
   const name = query.get("snapshot");
   const content = h(

@@ -48,18 +48,8 @@ function reset(connector, refresh) {
   });
 }
 
-/**
- * Returns the replication slot of a PostgreSQL source with change data capture, and otherwise undefined.
- * @param {Connector} connector
- */
-function replicationSlot({ type, config }) {
-  const { method = type === "source-postgres" ? "cdc" : "", slot = "millrace" } = config?.replication ?? {};
-  return method === "cdc" ? slot : undefined;
-}
-
 /** @param {Connector} connector @param {string} etag */
 function remove(connector, etag) {
-  const slot = replicationSlot(connector);
   confirmDialog({
     title: "Delete the connector?",
     submitLabel: "Delete",
@@ -67,11 +57,7 @@ function remove(connector, etag) {
     consequences: [
       "It stops, and its configuration, checkpoints and log are deleted permanently.",
       "Records that it has already transferred are not affected.",
-      slot && [
-        "Its replication slot remains. Afterwards, run ",
-        h("code", null, `SELECT pg_drop_replication_slot('${slot}')`),
-        ", or PostgreSQL keeps its log until the disk is full.",
-      ],
+      connector.config?.replication?.method === "cdc" && "Its replication slot is dropped.",
     ],
     request: () => ({ method: "DELETE", path: pathOf(connector), headers: { "If-Match": etag } }),
     done() {

@@ -260,7 +260,7 @@ function connectorForm(type, signal, stored, etag = "") {
         configuration.node,
         probe("Check connection", ":check", ({ status, message }) =>
           status === "succeeded"
-            ? notice("good", "The check succeeded.")
+            ? notice("good", "The check succeeded.", message && message.split("\n").map((/** @type {string} */ line) => h("p", null, line)))
             : notice("bad", `The check failed: ${message ?? "The connector gave no reason."}`),
         ),
       ),

@@ -74,7 +74,7 @@ export function streamPage({ name, query, signal }) {
     const isView = users.items.some(user => user.type === "view" && user.name === name);
     const isOrdinary = !isView && !name.startsWith("_");
     const isErasable = isOrdinary && can("streams:erase", name);
-    isAppendable = isOrdinary && !stream?.closed && can("streams:append", name);
+    isAppendable = isOrdinary && !stream?.closed && !stream?.captured_by && can("streams:append", name);
     const manage = manageButtons(name, { onChange: () => navigate(), onDelete: () => navigate(href("streams")), isView });
     update(
       header,

@@ -41,6 +41,9 @@ static const millrace_console_file files[] = {
   {"connectors/configuration.js", (const unsigned char[]){
 #embed "../../Console/connectors/configuration.js" suffix(,)
   0}},
+  {"connectors/database-url.js", (const unsigned char[]){
+#embed "../../Console/connectors/database-url.js" suffix(,)
+  0}},
   {"connectors/detail.js", (const unsigned char[]){
 #embed "../../Console/connectors/detail.js" suffix(,)
   0}},

@@ -27,6 +27,12 @@ def names(server, collection):
     return [item["name"] for item in server.get(f"/v1/{collection}").json["items"]]
 
 
+def slots(postgres, database):
+    with postgres.connect(database) as connection:
+        found = connection.execute("SELECT slot_name FROM pg_replication_slots WHERE database = %s", [database])
+        return [name for name, in found]
+
+
 def rows(cli, *arguments):
     return [json.loads(line) for line in cli.run("views", "rows", *arguments).output.splitlines()]
 
@@ -45,7 +51,7 @@ def test_postgres_is_captured_followed_and_extended(millrace, postgres, tmp_path
         first = cli.run("capture", url, "orders", variables={"PGPASSWORD": config["password"]})
         assert first.output.splitlines()[1].split() == ["public.orders", "orders", "1,500"]
         assert "millrace views rows orders --follow" in first.output
-        assert f"pg_drop_replication_slot('millrace_{database}')" in first.error
+        assert "Connected to PostgreSQL" in first.error and 'schemas are not read: "old"' in first.error
         total = millrace.request("POST", "/v1/sql", {"sql": "SELECT sum(total) - 112049.9, max(total * 3) FROM orders"})
         assert (total.json["rows"], total.json["warnings"]) == ([[0.1, 450.3]], [])
         connection.execute("DELETE FROM orders WHERE id > 1")
@@ -69,8 +75,55 @@ def test_postgres_is_captured_followed_and_extended(millrace, postgres, tmp_path
     assert [route["stream"] for route in millrace.connector(database)["streams"]] == ["orders", "old_orders"]
     cli.run("connectors", "pause", database)
     assert "is paused" in cli.run("capture", url, "old.orders", code=1).error
-    deleted = cli.run("connectors", "delete", database, "--yes")
-    assert f"pg_drop_replication_slot('millrace_{database}')" in deleted.error
+    assert slots(postgres, database) == [f"millrace_{database}"]
+    cli.run("connectors", "delete", database, "--yes")
+    assert slots(postgres, database) == []
+
+
+def test_a_libpq_url_is_accepted_and_its_secrets_are_masked(millrace, postgres, tmp_path):
+    cli, database = Cli(tmp_path, millrace), postgres.create_database()
+    with postgres.connect(database) as connection:
+        connection.execute("CREATE TABLE t (id int PRIMARY KEY)")
+        [(sockets, port)] = connection.execute("SELECT current_setting('unix_socket_directories'), inet_server_port()")
+    missing, directory = (urllib.parse.quote(path, safe="") for path in (f"{sockets}/missing", sockets))
+    url = (f"postgresql://{missing},{directory}:{port}?dbname={database}&user=postgres&connect_timeout=30"
+           "&sslpassword=hunter2&options=-c%20jit=off&application_name=a@b")
+    variables = {"PGPASSWORD": postgres.config(database)["password"]}
+    assert "'passfile' is not allowed" in cli.run("capture", url + "&passfile=x", variables=variables, code=1).error
+    assert "through a Unix socket" in cli.run("capture", url, variables=variables).error
+    assert millrace.connector(database)["config"]["parameters"] == {
+        "port": f"5432,{port}", "connect_timeout": "30", "sslpassword": "****", "options": "-c jit=off",
+        "application_name": "a@b"}
+    assert json.loads(cli.run("capture", url, "--json").output)["tables"][0]["added"] is False
+
+
+def test_a_table_that_cannot_be_added_is_named_and_stops_no_other(millrace, postgres, tmp_path):
+    cli, database = Cli(tmp_path, millrace), postgres.create_database()
+    url = url_of("postgres", {**postgres.config(database), "username": database, "password": "secret"})
+    with postgres.connect(database) as connection:
+        connection.execute(f"""
+            CREATE ROLE {database} LOGIN REPLICATION PASSWORD 'secret'; CREATE TABLE orders (id int PRIMARY KEY);
+            GRANT SELECT ON orders TO {database}; CREATE PUBLICATION millrace FOR TABLE orders""")
+        cli.run("capture", url)
+        connection.execute(f"""
+            CREATE TABLE credits (id int PRIMARY KEY); INSERT INTO credits VALUES (5); CREATE TABLE hidden (id int);
+            CREATE TABLE links (id int NOT NULL UNIQUE); GRANT SELECT ON credits, links TO {database}""")
+        statement = 'ALTER PUBLICATION "millrace" ADD TABLE "public"."credits"'
+        assert statement in cli.run("capture", url, "credits", code=1).error
+        result = json.loads(cli.run("capture", url, "--all", "--json").output)
+        reasons = {table["name"]: table["reason"] for table in result["skipped"]}
+        assert statement in reasons["credits"] and "USING INDEX" in reasons["links"]
+        assert '"hidden"' in result["warnings"][0]
+
+        millrace.create("credits", {"table": True})
+        routes = [*millrace.connector(database)["streams"], {"name": "credits", "stream": "credits"}]
+        assert millrace.request("PATCH", f"/v1/connectors/{database}", {"streams": routes}).status == 200
+        until(lambda: "ALTER PUBLICATION" in json.dumps(millrace.get("/v1/problems").json))
+        connection.execute("INSERT INTO orders VALUES (1)")
+        until(lambda: rows(cli, "orders"))
+        connection.execute(statement)
+        until(lambda: rows(cli, "credits", "--no-fresh"))
+        until(lambda: "ALTER PUBLICATION" not in json.dumps(millrace.get("/v1/problems").json))
 
 
 def test_mariadb_is_captured_only_if_every_check_passes(millrace, mysql, tmp_path):
@@ -120,7 +173,8 @@ def test_a_failure_of_the_source_is_shown_and_the_next_run_continues(millrace, p
 def test_mistakes_are_explained_without_the_password(server, tmp_path):
     cli = Cli(tmp_path, server)
     for url in ["oracle://u:hunter2@127.0.0.1/d", "postgres://u:hunter2/x@127.0.0.1/d", "postgres://u:hunter2/d",
-                "postgres://u:hunter2%@127.0.0.1/d", "mysql://u:hunter2@127.0.0.1", "mysql://u@127.0.0.1/d?hunter2"]:
+                "postgres://u:hunter2%@127.0.0.1/d", "mysql://u:hunter2@127.0.0.1", "mysql://u@127.0.0.1/d?hunter2",
+                "postgres://u:x@127.0.0.1?hunter2@127.0.0.1/d?ssl=true"]:
         failed = cli.run("capture", url, code=64)
         assert "the database URL" in failed.error and "hunter2" not in failed.error
     # This server has no connector types, so it connects to nothing.

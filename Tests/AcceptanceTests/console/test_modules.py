@@ -100,3 +100,22 @@ def test_any_pipeline_is_drawn_within_the_limit_with_all_its_edges_and_no_overla
             places = sorted((box["x"], box["y"]) for box in group["boxes"])
             assert all(0 <= x <= group["width"] - 160 and 0 <= y <= group["height"] - 72 for x, y in places)
             assert all(b[0] - a[0] >= 160 or b[1] - a[1] >= 72 for a, b in itertools.pairwise(places))
+
+
+def test_database_urls_are_parsed_as_libpq_does(console, server):
+    configs = {
+        "postgresql://": {"port": 5432},
+        "postgres://app:p?s@s@[::1]:5433,b/shop?ssl=true&options=endpoint%3Dep&user=me@x": {
+            "host": "::1,b", "port": 5433, "database": "shop", "username": "me@x", "password": "p?s@s",
+            "ssl_mode": "require", "parameters": {"options": "endpoint=ep", "port": "5433,5432"}},
+        "postgres://app@%2Frun": {"host": "/run", "port": 5432, "database": "app", "username": "app"},
+        "postgres:///shop?host=/run&port=1": {"host": "/run", "port": 1, "database": "shop"},
+        "postgres://db:5432?password=a@b": {"host": "db", "port": 5432, "password": "a@b"},
+        "mysql://app@db/shop?ssl-mode=REQUIRED": {
+            "host": "db", "port": 3306, "database": "shop", "username": "app", "ssl_mode": "require"},
+        "postgres://app:secret/shop": None, "postgres://app:1/x@db/shop": None, "mysql://app@db": None,
+        "postgres://app:p@s?s@db/shop?ssl=true": None}
+    parsed = run(console, server, "../connectors/database-url", """({parseURL}, urls) => urls.map(url => {
+      try { return parseURL(url).config; } catch { return null; }
+    })""", list(configs))
+    assert parsed == list(configs.values())

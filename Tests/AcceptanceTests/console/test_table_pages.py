@@ -22,7 +22,7 @@ def test_a_database_is_captured_and_its_table_is_followed(console, server, postg
             CREATE TABLE keyless (id int)""")
         page = console.open(server, "/console/connectors")
         console.click("Capture a database")
-        url = f"postgres://postgres@127.0.0.1:{config['port']}/{database}"
+        url = f"postgres://postgres@127.0.0.1:{config['port']}/{database}?channel_binding=prefer"
         console.fill({"Database URL": url, "Password": config["password"]})
         console.click("Capture")
         console.see("The stream orders already exists, and is not a table.")
@@ -30,11 +30,13 @@ def test_a_database_is_captured_and_its_table_is_followed(console, server, postg
         console.fill({"Prefix of the streams": "shop_"})
         console.click("Capture")
         console.see("The table public.keyless is not captured.")
+        console.see("Connected to PostgreSQL")
         console.see("The snapshot is complete")
         expect(console.rows("Tables").get_by_role("cell").last).to_have_text("2")
         console.screenshot("capture-progress")
         console.click("shop_orders")
         expect(console.rows("Rows")).to_have_count(2)
+        expect(page.get_by_role("button", name="Append record")).to_have_count(0)
         connection.execute("DELETE FROM orders WHERE id = 2")
     expect(console.rows("Rows")).to_have_count(1)
     expect(console.rows("Columns").filter(has_text="item")).to_have_count(1)
@@ -60,4 +62,4 @@ def test_a_database_is_captured_and_its_table_is_followed(console, server, postg
 
     console.open(server, f"/console/connectors/{database}")
     console.choose("Delete")
-    console.see(f"pg_drop_replication_slot('millrace_{database}')")
+    console.see("Its replication slot is dropped.")

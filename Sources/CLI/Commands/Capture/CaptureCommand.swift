@@ -14,7 +14,8 @@ struct CaptureCommand: ClientCommand {
       The command checks the database, creates the tables and a source connector, and waits for \
       the snapshot, which continues if you press Ctrl-C. Run it again to add tables.
 
-      The server connects to the database, so the host and any certificate path in the URL must \
+      A PostgreSQL URL can have several hosts, a socket directory and the parameters of libpq. \
+      The server connects to the database, so the host and any path in the URL must \
       be valid there. Other users of this machine can see command-line arguments, so prefer \
       --password-file, PGPASSWORD or MYSQL_PWD to a password in the URL.
 
@@ -81,14 +82,16 @@ struct CaptureCommand: ClientCommand {
     let needsPublic = schema.isEmpty && (tables.isEmpty || arguments.contains { $0.schema == nil })
     let client = try response.client()
     var source = try CaptureSource(
-      name: name ?? CapturePlan.resourceName(url.database), url: url, settings: try settings(),
+      name: name ?? CapturePlan.resourceName(url.database ?? "postgres"), url: url,
+      settings: try settings(),
       schemas: (needsPublic ? ["public"] : schema) + arguments.compactMap(\.schema), client)
-    let advice = try source.check()
-    if let advice { Messages.warning(advice) }
+    let (findings, warnings) = try source.check()
+    if let findings { Messages.notice(findings) }
+    for warning in warnings { Messages.warning(warning) }
     let everything = try source.discover()
     var offered = everything
     try source.removeRoutes(missingFrom: everything, isAllowed: prune)
-    if hasSchemas, tables.isEmpty {
+    if hasSchemas, tables.isEmpty, !all {
       // The source also reads the schemas of the single tables that earlier runs have named.
       let wanted = (needsPublic ? ["public"] : schema).map(JSONValue.string)
       offered.removeAll { !wanted.contains($0["namespace"] ?? .null) }
@@ -104,27 +107,23 @@ struct CaptureCommand: ClientCommand {
     }
     let plan = try CapturePlan(
       arguments, offered: offered, routes: source.routes, prefix: prefix,
-      defaultNamespace: hasSchemas ? "public" : url.database)
+      defaultNamespace: hasSchemas ? "public" : url.database ?? "")
     for (table, reason) in plan.skipped {
       Messages.warning("the table \(table.title) is not captured. \(reason)")
     }
     guard !plan.tables.isEmpty else {
       throw CommandError(
         "the database has no table that can be captured",
-        hint: "Check that the user has the SELECT privilege."
-          + (hasSchemas ? " For tables outside the schema public, add --schema." : ""))
+        hint: !plan.skipped.isEmpty
+          ? "Correct the causes above, and run the command again."
+          : "Check that the user has the SELECT privilege."
+            + (hasSchemas ? " For tables outside the schema public, add --schema." : ""))
     }
     try source.apply(
       plan.tables, creating: try source.missingStreams(for: plan.tables, replacing: replace))
-    if let slot = source.slot, source.existing == nil {
-      Messages.notice(
-        "if you delete the source \"\(source.name)\" later, also run SELECT "
-          + "pg_drop_replication_slot('\(slot)'), or PostgreSQL keeps its log until the disk "
-          + "is full")
-    }
     var watcher = SnapshotWatcher(source, tables: plan.tables, client)
     if !noWait { try watcher.wait() }
-    report(plan, of: source.name, watcher.statuses, warnings: advice.map { [$0] } ?? [])
+    report(plan, of: source.name, watcher.statuses, findings: findings, warnings: warnings)
   }
 
   private func settings() throws(CommandError) -> JSONObject {
@@ -145,7 +144,8 @@ struct CaptureCommand: ClientCommand {
   }
 
   private func report(
-    _ plan: CapturePlan, of source: String, _ statuses: [String: JSONValue], warnings: [String]
+    _ plan: CapturePlan, of source: String, _ statuses: [String: JSONValue], findings: String?,
+    warnings: [String]
   ) {
     let items = plan.tables.map { table -> JSONValue in
       JSONValue.object(table.fields).merging(adding: [
@@ -160,6 +160,7 @@ struct CaptureCommand: ClientCommand {
       return response.write([
         "connector": .string(source), "complete": .bool(!noWait), "tables": .array(items),
         "skipped": .array(skipped), "warnings": .array(warnings.map(JSONValue.string)),
+        "database": findings.map(JSONValue.string) ?? .null,
       ])
     }
     Column.write(

@@ -118,6 +118,7 @@ struct CapturePlan {
   }
 
   private static func obstacle(in entry: JSONValue) -> String? {
+    if let reason = entry.at("millrace.obstacle")?.asString { return reason }
     if entry["source_defined_primary_key"]?.asArray?.isEmpty != false {
       return
         "It has no primary key, or only a deferrable one. Add a primary key, and capture it again."
@@ -125,8 +126,7 @@ struct CapturePlan {
     guard entry["supported_sync_modes"]?.asArray?.contains("incremental") != true else {
       return nil
     }
-    return "The database does not log all of its changes. Set its REPLICA IDENTITY. If it has "
-      + "generated columns or inheriting tables, see allow_partial_tables in the source's README."
+    return "The database does not log all of its changes. See the source's README."
   }
 
   private static func checkName(of table: CapturedTable, owner: String?) throws(CommandError) {

@@ -45,8 +45,6 @@ struct CaptureSource {
     if existing == nil { try requireOwnSlot() }
   }
 
-  var slot: String? { url.system == .postgres ? Self.slot(in: config) : nil }
-
   static func requireNotPaused(_ connector: JSONValue) throws(CommandError) {
     guard connector["desired_state"] == "paused", let name = connector["name"]?.asString else {
       return
@@ -55,8 +53,8 @@ struct CaptureSource {
       "the source \"\(name)\" is paused", hint: "Run `millrace connectors resume \(name)`.")
   }
 
-  /// Runs the source's check, and returns its warnings about individual tables.
-  func check() throws(CommandError) -> String? {
+  /// Runs the source's check, and returns its description of the server and its warnings about individual tables.
+  func check() throws(CommandError) -> (findings: String?, warnings: [String]) {
     let result = try run("check")
     let message = result["message"]?.asString ?? ""
     guard result["status"] == "succeeded" else {
@@ -64,7 +62,9 @@ struct CaptureSource {
         "the database cannot be captured: \(message)",
         hint: "Nothing was changed. Correct this, and run the command again.")
     }
-    return message.isEmpty ? nil : message
+    let lines = message.split(separator: "\n").map(String.init)
+    guard let first = lines.first, first.hasPrefix("Connected to ") else { return (nil, lines) }
+    return (first, Array(lines.dropFirst()))
   }
 
   func discover() throws(CommandError) -> [JSONValue] {
@@ -195,7 +195,8 @@ struct CaptureSource {
 
   /// Two sources that share a replication slot would each miss changes.
   private func requireOwnSlot() throws(CommandError) {
-    guard let slot else { return }
+    guard url.system == .postgres else { return }
+    let slot = Self.slot(in: config)
     for other in try client.list(ClientRequest.path("connectors")) {
       guard other["type"]?.asString == url.system.sourceType, let settings = other["config"],
         url.hasSameServer(as: settings), Self.slot(in: settings) == slot
@@ -207,7 +208,7 @@ struct CaptureSource {
     }
   }
 
-  static func slot(in config: JSONValue) -> String {
+  private static func slot(in config: JSONValue) -> String {
     config.at("replication.slot")?.asString ?? "millrace"
   }
 

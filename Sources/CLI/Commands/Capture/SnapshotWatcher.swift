@@ -51,14 +51,18 @@ struct SnapshotWatcher {
     // A checkpoint is stored with its records, so a status that is read after it covers them.
     let state = try client.json(
       ClientRequest("GET", ClientRequest.path("connectors", source, "state")))
-    let sent = (state["checkpoint"]?.asArray ?? [])
+    let streams = (state["checkpoint"]?.asArray ?? [])
       .flatMap { $0.at("global.stream_states")?.asArray ?? [] }
-      .filter { $0.at("stream_state.snapshot") == "complete" }.compactMap {
-        $0["stream_descriptor"]
-      }
     var incomplete: [CapturedTable] = []
     for table in pending {
-      let isSent = sent.contains(where: table.matches)
+      let saved = streams.first { table.matches($0["stream_descriptor"] ?? .null) }
+      // The refusal of a table that an earlier run has added is obsolete, because the plan found no obstacle.
+      if table.isNew, let reason = saved?.at("stream_state.gaps.not_captured")?.asString {
+        throw CommandError(
+          reason,
+          hint: "The other tables continue. The source adds this one once that is corrected.")
+      }
+      let isSent = saved?.at("stream_state.snapshot") == "complete"
       let isFresh = isSent ? try catchUp(table.stream) : false
       let status = try client.json(
         ClientRequest("GET", ClientRequest.path("streams", table.stream, "table")))

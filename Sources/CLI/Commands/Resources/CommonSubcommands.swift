@@ -94,28 +94,8 @@ enum ConnectorKind: ResourceKind {
   static let collection = "connectors"
   static let singular = "connector"
   static let deletionEffect = "with its checkpoints and logs. The records in streams are kept"
-
-  /// Recognizes a PostgreSQL source by its configuration too, because the operator can give its type any name.
-  static func deletionWarning(for name: String, _ response: ResponseOptions) throws(CommandError)
-    -> String?
-  {
-    let connector: JSONValue
-    do throws(CommandError) {
-      connector = try response.client().json(
-        ClientRequest("GET", ClientRequest.path(collection, name)))
-    } catch {
-      guard error.problem != nil, error.code != ExitCodes.unreachable else { throw error }
-      return nil
-    }
-    guard let config = connector["config"] else { return nil }
-    let method = config.at("replication.method")?.asString
-    guard method == "cdc" || (method == nil && connector["type"] == "source-postgres") else {
-      return nil
-    }
-    return "deleting the source does not drop its replication slot. Afterwards, run SELECT "
-      + "pg_drop_replication_slot('\(CaptureSource.slot(in: config))'), or PostgreSQL keeps its "
-      + "log until the disk is full"
-  }
+  static let forceHelp: String? =
+    "Delete the connector even if it cannot release its resources, such as a replication slot."
 }
 
 enum TokenKind: ResourceKind {
