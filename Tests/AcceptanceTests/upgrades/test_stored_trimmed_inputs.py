@@ -61,9 +61,9 @@ class Store(stored_0_3.Store):
         self.server.start()
         self.check_state(self.want["later"])
 
-    def restore_backup(self):
+    def restore_backup(self, *flags):
         shutil.rmtree(self.data, ignore_errors=True)
-        self.restore(self.server.directory / "backup.tar")
+        self.restore(self.server.directory / "backup.tar", *flags)
 
 
 @pytest.fixture
@@ -88,8 +88,8 @@ def test_a_data_directory_and_its_backup_continue_after_more_appends(store):
         store.server.start()
         store.check_everything_continues()
         store.server.kill()
-    store.restore_backup()
     with store.bucket() as tier:
+        store.restore_backup(*tier.flags)
         store.server.arguments = [*flags, *tier.flags, "--tier-take-over-force"]
         store.server.start()
         store.check_and_append()
