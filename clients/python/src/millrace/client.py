@@ -629,8 +629,9 @@ class AsyncClient:
     async def get_connector(self, connector: str) -> dict[str, Any]:
         return await self.call("GET", f"/v1/connectors/{name(connector)}")
 
-    async def delete_connector(self, connector: str) -> None:
-        await self._delete(f"/v1/connectors/{name(connector)}")
+    async def delete_connector(self, connector: str, *, force: bool = False) -> None:
+        """Fails with the code `force_required` if a source cannot drop its replication slot, unless `force=True`."""
+        await self._delete(f"/v1/connectors/{name(connector)}{'?force=true' if force else ''}")
 
     async def get_cluster(self) -> dict[str, Any]:
         """Returns the state of the cluster, as seen by the node that handles the request."""
