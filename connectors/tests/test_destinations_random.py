@@ -17,7 +17,8 @@ ROUNDS = 40 if os.environ.get("MILLRACE_LONG") == "1" else 3
 SHARDS = range(3)
 KEY = ("shop", "id")
 FIELDS = (*KEY, "a", "b", "c")
-VALUES = [[1, -7, 2 ** 40], [0.5, -12.125], ["", "it's", "\\N\t", "😀", "7"], [True, False], [[1, None], {"x": "é"}]]
+VALUES = [[1, -7, 2 ** 40], [0.5, -12.125], ["", "it's", "\\N\t", "😀", "7", "\1"], [True, False],
+          [[1, None], {"x": "é"}]]
 
 
 class Scenario:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from .protocol import ConfigError, Connector, ConnectorError, Output
 from .values import decode
 
-READ_BYTES = 1 << 20
+READ_BYTES = 1 << 16  # the decoded messages of one read fit the CPU's cache
 BATCH_BYTES_MAX = 16 << 20
 BATCH_RECORDS_MAX = 50_000
 BATCH_SECONDS_MAX = 0.5  # how long a record waits for others
@@ -92,8 +92,8 @@ class Streams(dict):
 class Batch:
     """The messages that are stored together."""
 
-    def __init__(self):
-        self.records: dict = collections.defaultdict(list)  # lists by Stream
+    def __init__(self, collection: type):
+        self.records: dict = collections.defaultdict(collection)  # by Stream
         self.states: list = []  # STATE messages as they came, to send back after the records are stored
         self.complete: list = []  # streams that have had their last record
         self.count = 0
@@ -113,8 +113,10 @@ class Batch:
 class Input:
     """The host's messages, sorted into batches."""
 
-    def __init__(self, descriptor: int, streams: list):
+    def __init__(self, descriptor: int, streams: list, collection: type = list):
+        """`collection` is the type that holds the records of one stream."""
         self.ended = False
+        self._collection = collection
         self._descriptor = descriptor
         self._streams = Streams({(stream.namespace, stream.name): stream for stream in streams})
         self._partial = bytearray()
@@ -123,7 +125,7 @@ class Input:
 
     def next_batch(self) -> Batch:
         """Waits for messages. The batch ends when it is full, 0.5 s old, or when a STATE is followed by silence."""
-        batch = Batch()
+        batch = Batch(self._collection)
         while not self.ended and not batch.full():
             patience = IDLE_SECONDS
             if batch:
@@ -151,7 +153,7 @@ class Input:
         return lines
 
     def _add(self, text: bytes, batch: Batch) -> None:
-        lines = [line for line in text.split(b"\n") if line and not line.isspace()]
+        lines = list(filter(bytes.strip, text.split(b"\n")))
         if not lines:
             return
         if not batch:
@@ -164,13 +166,14 @@ class Input:
             messages = []
         if len(messages) != len(lines):
             raise ConnectorError("an input line is not a valid JSON object in UTF-8")
+        records = collections.defaultdict(list)
         for line, message in zip(lines, messages):
             kind = message.get("type")
             if kind == "RECORD":
                 record = message["record"]
                 if type(record["data"]) is not dict:
                     record["data"] = {"value": record["data"]}
-                batch.records[self._streams[record.get("namespace"), record["stream"]]].append(record)
+                records[self._streams[record.get("namespace"), record["stream"]]].append(record)
                 if record.get("id") is None:
                     # Made once, so that a batch that is stored again after a lost connection is not there twice.
                     self._unnamed += 1
@@ -182,13 +185,17 @@ class Input:
                 if status.get("status") == "COMPLETE":
                     descriptor = status["stream_descriptor"]
                     batch.complete.append(self._streams[descriptor.get("namespace"), descriptor["name"]])
+        for stream, added in records.items():
+            batch.records[stream].extend(added)
 
 
 class Store:
     """A database that takes batches."""
 
+    collection: type = list  # the type in which `save` gets the records of each stream
+
     def save(self, records: dict, complete: list) -> None:
-        """Stores lists of records by Stream and completes streams; returns when it is durable."""
+        """Stores records by Stream and completes streams; returns when it is durable."""
         raise NotImplementedError
 
     def verify(self, is_final: bool) -> None:
@@ -207,7 +214,7 @@ class Destination(Connector):
     def write(self, config: dict, catalog: dict, descriptor: int, output: Output) -> None:
         streams = [Stream.of(configured) for configured in catalog["streams"]]
         store = self.open(config, streams, output)
-        source = Input(descriptor, streams)
+        source = Input(descriptor, streams, store.collection)
         gc.disable()  # batches have no cycles, and looking for some takes a third of the time
         collected = time.monotonic()
         with ThreadPoolExecutor(1) as saver:  # the database stores one batch while the next one is read

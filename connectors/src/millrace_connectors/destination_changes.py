@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 from .destination import Stream
 from .destination_keys import Record, canonical, is_delete, is_null_record, json_or_text
+from .destination_records import Records
 from .destination_rows import RowKeys
 from .destination_state import CHANGE_PREFIX, ChangeState, StateTable, digest
 
@@ -29,11 +30,11 @@ class ChangeKeys:
                 state.ambiguous_rows = state.probed_records = 0
         self.state.has_entries = True
 
-    def observe(self, records: Sequence[Record], keys_agree: bool) -> None:
+    def observe(self, records: Records, keys_agree: bool) -> None:
         """`keys_agree` says whether the record keys so far encode the primary key, where a record has both."""
         state, fields = self.state, self._stream.key
         if not state.differs:
-            has_changes = any("change" in record for record in records)
+            has_changes = records.envelope.any_has("change")
             state.differs = has_changes and not (keys_agree and self._deletes_have_key(records))
         if state.differs:
             state.extends_key = state.extends_key and len(fields) > 1 and all(
@@ -51,10 +52,11 @@ class ChangeKeys:
                        saves_records=state.differs and not state.extends_key,
                        keeps_versions=state.differs and state.extends_key)
 
-    def _deletes_have_key(self, records: Sequence[Record]) -> bool:
+    def _deletes_have_key(self, records: Records) -> bool:
         fields = set(self._stream.key)
-        return not any("key" in record and is_delete(record) and not is_null_record(record)
-                       for record in records if not record["data"].keys() >= fields)
+        return records.data.all_have(fields) or not any(
+            "key" in record and is_delete(record) and not is_null_record(record)
+            for record in records if not record["data"].keys() >= fields)
 
 
 def extends_record_key(record: Record, fields: Sequence[str]) -> bool:

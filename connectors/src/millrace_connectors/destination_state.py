@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from .destination_keys import Change, Record, shard_of, times_of
+from .destination_keys import Changes, shard_of
+from .destination_records import Records
 
 T = TypeVar("T")
 Query = Callable[[str], list[tuple[Any, ...]]]
@@ -97,17 +98,18 @@ class TableState:
         state.checksum = from_fields(ChecksumState, stored["checksum"]) if stored.get("checksum") else None
         return state
 
-    def with_unique_ids(self, records: list[Record], origin: str | None) -> list[Record]:
+    def unique_ids(self, records: Records, origin: str | None) -> list[str]:
         """Makes record IDs unique among servers. A record that may have been stored without its origin keeps its ID."""
+        ids = records.ids
         if origin is None:
             self.newest_without_origin_ms = self.newest_ms
-            return records
+            return ids
         suffix = digest(origin)[:12]
         boundary_ms = self.origins.setdefault(suffix, self.newest_without_origin_ms if self.origins else None)
         if boundary_ms is None:
-            return records
-        return [{**record, "id": f"{record['id']}@{suffix}"} if time_ms > boundary_ms else record
-                for record, time_ms in zip(records, times_of(records))]
+            return ids
+        return [f"{record_id}@{suffix}" if int(float(emitted_at)) > boundary_ms else record_id
+                for record_id, emitted_at in zip(ids, records.emitted_at)]
 
 
 class StateTable:
@@ -135,18 +137,20 @@ class StateTable:
             self._query(f"UPDATE {self.name} SET value = {literal(document)} WHERE name = 'state'")
         self._document = document
 
-    def without_deleted(self, changes: list[Change]) -> list[Change]:
+    def without_deleted(self, changes: Changes) -> Changes:
         """Omits the changes that are older than a delete from another shard. The keys must be distinct."""
         if not self.state.newest_tombstone_ms:
             return changes
         late = {digest(change.key): change for change in changes if change.time_ms < self.state.newest_tombstone_ms}
         deleted = {late[name].key for name, value in self.entries(list(late)).items()
                    if late[name].is_older_than(*json.loads(value))}
-        return [change for change in changes if change.key not in deleted]
+        return changes.select([position for position, key in enumerate(changes.keys) if key not in deleted])
 
-    def add_tombstones(self, changes: list[Change]) -> None:
-        for deletes in chunks([change for change in changes if change.is_delete and shard_of(change.record["id"])]):
-            rows = {digest(change.key): json.dumps([change.record["id"], change.time_ms]) for change in deletes}
+    def add_tombstones(self, changes: Changes) -> None:
+        if not any(changes.deletes):
+            return
+        for deletes in chunks([change for change in changes if change.is_delete and shard_of(change.record_id)]):
+            rows = {digest(change.key): json.dumps([change.record_id, change.time_ms]) for change in deletes}
             self.set_entries(rows)
             newest_ms = max(change.time_ms for change in deletes)
             self.state.newest_tombstone_ms = max(self.state.newest_tombstone_ms, newest_ms)

@@ -8,7 +8,7 @@ from typing import Any
 
 from .destination import Store, Stream
 from .destination_checksum import CHECKSUM_ROWS_MAX, VERIFY_TIME_SHARE
-from .destination_keys import Record
+from .destination_records import Record, Records
 from .protocol import ConnectorError, Output, TransientError
 from .tables import Progress, RecordError, Table
 from .values import Number, json_text, quoted
@@ -22,6 +22,7 @@ VERIFY_SECONDS_MIN = 2
 class SQLStore(Store):
     """A subclass provides the connection and the tables, and calls `start` when it is ready."""
 
+    collection = Records
     driver_error: type[Exception]
 
     def __init__(self, config: dict[str, Any], streams: list[Stream], output: Output) -> None:
@@ -41,7 +42,7 @@ class SQLStore(Store):
         if is_empty:
             self._output.empty_table()
 
-    def save(self, records: dict[Stream, list[Record]], complete: list[Stream]) -> None:
+    def save(self, records: dict[Stream, Records], complete: list[Stream]) -> None:
         """Stores the batch in one transaction, or in several if the database rejects some of its records."""
         try:
             return self._save_with_retries(records, complete, relaxes_types=False)
@@ -79,21 +80,20 @@ class SQLStore(Store):
             elif table.checksum.is_due(is_run_boundary):
                 table.verify_values()
 
-    def _save_or_split(self, stream: Stream, records: list[Record]) -> None:
+    def _save_or_split(self, stream: Stream, records: Records) -> None:
         try:
             return self._save_with_retries({stream: records}, [], relaxes_types=not stream.has_dead_letters)
         except RecordError as error:
             reason = str(error)
         if len(records) > 1:
-            self._save_or_split(stream, records[:len(records) // 2])
-            self._save_or_split(stream, records[len(records) // 2:])
+            self._save_or_split(stream, records.select(range(len(records) // 2)))
+            self._save_or_split(stream, records.select(range(len(records) // 2, len(records))))
         else:
             with self._transaction([stream]):
-                self._tables[stream].skip_or_reject(records[0], reason)
+                self._tables[stream].skip_or_reject(records, reason)
                 self._tables[stream].state_table.save()
 
-    def _save_with_retries(self, records: dict[Stream, list[Record]], complete: list[Stream],
-                           relaxes_types: bool) -> None:
+    def _save_with_retries(self, records: dict[Stream, Records], complete: list[Stream], relaxes_types: bool) -> None:
         deadline, pause = time.monotonic() + WAIT_SECONDS_MAX, 0.5
         while True:
             try:

@@ -2,7 +2,6 @@
 from __future__ import annotations
 
 import hashlib
-import itertools
 import json
 import secrets
 import time
@@ -11,7 +10,8 @@ from dataclasses import dataclass
 from .destination import Stream
 from .destination_changes import ChangeKeys
 from .destination_checksum import TableChecksum
-from .destination_keys import DELETED_AT, KeyEncoding, changes_of, is_delete, is_null_record, latest, newest_time_ms
+from .destination_keys import DELETED_AT, Changes, KeyEncoding, is_delete, is_null_record, newest_time_ms
+from .destination_records import Column, Columns, Records
 from .destination_rows import RowKeys
 from .destination_state import ROW_PREFIX, Gap, StateTable
 from .protocol import ConfigError, RecordRejected, gap_time_ms
@@ -278,13 +278,14 @@ class Table:
         return ConfigError(f"The rows of {quoted(*self.target)} {finding}. Correct 'mode' or 'primary_key', or reload"
                            f" the table. {self.reload_advice()}")
 
-    def skip_or_reject(self, record: dict, reason: str) -> None:
-        """Handles a record that the database rejected. A delete is skipped if no row can have its key."""
+    def skip_or_reject(self, records: Records, reason: str) -> None:
+        """Handles a single record that the database rejected. A delete is skipped if no row can have its key."""
+        [record] = records
         data = record["data"]
         if data.get(DELETED_AT) is None or all(
                 self.can_parse(self.name_of(member), data.get(member)) for member in self.stream.key):
             self.reject(record, reason)
-        self.state.newest_ms = max(self.state.newest_ms, newest_time_ms([record]))
+        self.state.newest_ms = max(self.state.newest_ms, newest_time_ms(records))
 
     def reject(self, record: dict, reason: str) -> None:
         """Sets the record aside for the host's dead-letter stream. Raises ConfigError if the host has none."""
@@ -339,7 +340,7 @@ class Table:
         for table in self.tables:
             self.execute(f"ALTER TABLE {quoted(*table)} {change}")
 
-    def insert(self, records: list) -> None:
+    def insert(self, records: Records) -> None:
         """Stores RECORD messages; one that is there already, by the stream's key or by its `id`, is not added again."""
         newest_ms = newest_time_ms(records)
         self.state.newest_ms = max(self.state.newest_ms, newest_ms)
@@ -348,52 +349,55 @@ class Table:
         if self.stream.key:
             added = self.insert_by_key(records)
         else:
-            records = self.state.with_unique_ids(records, self.stream.origin)
-            added = self.append(self.encode_records(records, self.fit_columns([record["data"] for record in records])))
+            ids = self.state.unique_ids(records, self.stream.origin)
+            self.fit_columns(records.data)
+            added = self.append({**self.encode_records(records, records.data.by_member), "_airbyte_raw_id": ids})
         if self.verifies:
             self.state.rows[self.current[-1]] += added
         self.state_table.save()
 
-    def insert_by_key(self, records: list) -> int:
+    def insert_by_key(self, records: Records) -> int:
         """Returns the change in the number of rows."""
         stream, key = self.stream, set(self.stream.key)
         if stream.row_source and stream.row_source == self.state.row_source:
             row_keys = RowKeys(stream.key, self.state_table, ROW_PREFIX, is_ordered=stream.is_ordered,
                                saves_records=not stream.is_ordered)
-            added = self.apply(self.with_keys(row_keys.translate(records)), compares_times=stream.is_ordered)
+            translated = Records(row_keys.translate(list(records)))
+            added = self.apply(self.with_keys(translated), compares_times=stream.is_ordered)
             row_keys.save()
             self.state.ambiguous_rows += row_keys.added_ambiguous_rows
             return added
         encoding, changes = KeyEncoding(stream.key, self.state.key_encodings), self.change_keys.state
-        encoding.observe([record for record in records if "key" in record and record["data"].keys() >= key])
+        encoding.observe(records)
         if stream.keeps_versions:
-            versions = [record for record in records
-                        if record["data"].keys() >= key or not ("change" in record and is_delete(record))]
-            return self.apply(self.with_keys(versions, encoding))
+            if not records.data.all_have(key):
+                records = Records(record for record in records
+                                  if record["data"].keys() >= key or not ("change" in record and is_delete(record)))
+            return self.apply(self.with_keys(records, encoding))
         self.change_keys.observe(records, encoding.matches)
         if not changes.has_entries:
             if changes.differs:
                 self.save_key_gap("outdated")
                 # The gap covers the deletes whose row is unknown.
-                records = [record for record in records if record["data"].keys() >= key or not is_delete(record)]
+                records = Records(record for record in records if record["data"].keys() >= key or not is_delete(record))
             return self.apply(self.with_keys(records, encoding))
         row_keys = self.change_keys.row_keys()
-        translated = row_keys.translate(records)
+        translated = row_keys.translate(list(records))
         if row_keys.has_kept_version:
             self.save_key_gap("versions")
         if changes.differs:
-            added = self.apply(self.with_keys(translated), compares_times=False)
+            added = self.apply(self.with_keys(Records(translated)), compares_times=False)
         else:
             added = self.apply(self.with_keys(records, encoding))
         row_keys.save()
         changes.ambiguous_rows += row_keys.added_ambiguous_rows
         return added
 
-    def with_keys(self, records: list, encoding: KeyEncoding | None = None) -> list:
+    def with_keys(self, records: Records, encoding: KeyEncoding | None = None) -> Records:
         """Turns null records into deletes, and rejects the records that do not identify a row."""
         key, found = set(self.stream.key), []
         has_mixed_types = encoding is not None and encoding.has_mixed_types
-        if not has_mixed_types and all(record["data"].keys() >= key for record in records):
+        if not has_mixed_types and records.data.all_have(key):
             return records
         for record in records:
             data = record["data"]
@@ -414,72 +418,69 @@ class Table:
                 self.reject(record, f"it deletes the record key '{data['key'][:SHOWN_KEY_LENGTH_MAX]}', but the"
                                     " stream's record keys are not known to match 'primary_key'. Use the record key"
                                     " as 'primary_key', or export a view that lists the stream in 'tables'")
-        return found
+        return Records(found)
 
-    def apply(self, records: list, compares_times: bool = True) -> int:
+    def apply(self, records: Records, compares_times: bool = True) -> int:
         """Inserts, updates and deletes rows by their key. Returns the change in the number of rows."""
         if not records:
             return 0
         key, self.compares_times = self.stream.key, compares_times
-        changes = changes_of(records, key)
+        changes = Changes(records, key)
         # Deletes create no columns in an empty table, because their keys may have other types than those of the rows.
-        if not self.is_key_ready and (not all(change.is_delete for change in changes) or self.has_rows(self.current)):
+        if not self.is_key_ready and (not all(changes.deletes) or self.has_rows(self.current)):
             self.ensure_key(self.current)
-        fields = self.fit_columns([change.record["data"] for change in changes if not change.is_delete])
-        newest = latest(changes)
+        self.fit_columns(changes.written_data())
+        newest = changes.latest()
         if compares_times:
             newest = self.state_table.without_deleted(newest)
             if not self.stream.is_ordered:
                 self.state_table.add_tombstones(newest)
         if not self.is_key_ready:
             return 0
-        if len(newest) < len(changes) or any(change.is_delete for change in changes):
+        if any(newest.deletes):
             # A delete never changes a column's type, because a key that does not fit cannot be in the table.
-            newest = [change for change in newest if not change.is_delete or all(
-                self.may_hold(self.members[member], change.record["data"][member]) for member in key)]
-            fields = fields_in([{member: change.record["data"][member] for member in key} if change.is_delete
-                                else change.record["data"] for change in newest])
-        return self.merge(self.encode_records([change.record for change in newest], fields), newest) if newest else 0
+            columns = [(self.members[member], newest.records.data[member]) for member in key]
+            newest = newest.select([row for row, deletes in enumerate(newest.deletes) if not deletes or all(
+                self.may_hold(name, values[row]) for name, values in columns)])
+        return self.merge(self.encode_records(newest.records, newest.fields()), newest) if newest else 0
 
-    def fit_columns(self, data: list) -> list:
-        """Adds or widens columns for the data, and returns `fields_in(data)`."""
-        fields = fields_in(data)
+    def fit_columns(self, data: Columns) -> None:
+        """Adds or widens columns for the data."""
         # The source of change records may have declared its columns only after this run started.
-        adds_null_fields = self.stream.columns is not None or (
-            self.stream.has_extensions and any(member == DELETED_AT for member, _, _ in fields))
-        for member, values, kinds in fields:
-            if kinds:
-                self.column_for(member, values, kinds)
+        adds_null_fields = self.stream.columns is not None or self.stream.has_extensions and data.any_has(DELETED_AT)
+        for member, values in data.by_member.items():
+            if values.kinds:
+                self.column_for(member, values, values.kinds)
             elif (name := self.name_of(member)) in self.columns:
                 self.column(member, self.columns[name])
             elif adds_null_fields and not (self.stream.key and member == DELETED_AT):
                 self.column(member, self.type_of_column({}))
         self.checksum.ensure()
-        return fields
 
-    def encode_records(self, records: list, fields: list) -> dict:
+    def encode_records(self, records: Records, fields: dict[str, Column]) -> dict:
         """Returns a list of encoded values for each column that the records write."""
         columns = dict.fromkeys(BOOKKEEPING)
         columns.update(dict.fromkeys(self.state.columns, [self.null] * len(records)))
         changes: list = []  # (row, member, value) for each value that its column does not hold exactly
-        for member, values, kinds in fields:
+        for member, values in fields.items():
             name = self.members.get(member)
             if name is None:
                 changes += [(row, member, value) for row, value in enumerate(values) if value is not None]
-            elif kinds:
-                columns[name], changed = self.encode(values, self.columns[name], kinds)
+            elif values.kinds:
+                columns[name], changed = self.encode(values, self.columns[name], values.kinds)
                 changes += [(row, member, values[row]) for row in changed]
-        bookkeeping = ([record["id"] for record in records], moments([record["emitted_at"] for record in records]),
-                       self.metadata(records, changes), [str(self.stream.generation)] * len(records))
+        bookkeeping = (records.ids, moments(records.emitted_at), self.metadata(records, changes),
+                       [str(self.stream.generation)] * len(records))
         columns.update(zip(BOOKKEEPING, bookkeeping))
         return columns
 
-    def metadata(self, records: list, changes: list) -> list:
+    def metadata(self, records: Records, changes: list) -> list:
         """`_airbyte_meta` of each row: null unless the source or this destination has changed something in it."""
         found: dict = {}
-        for row, record in enumerate(records):
-            if "meta" in record and (record["meta"] or {}).get("changes"):
-                found[row] = [json_text(self.nearest(change)) for change in record["meta"]["changes"]]
+        if records.envelope.any_has("meta"):
+            for row, meta in enumerate(records.envelope["meta"]):
+                if meta and meta.get("changes"):
+                    found[row] = [json_text(self.nearest(change)) for change in meta["changes"]]
         for row, member, value in changes:
             change = {"field": self.nearest(member), "change": "TRUNCATED",
                       "reason": "DESTINATION_FIELD_SIZE_LIMITATION", "original": json_text(value)}
@@ -614,11 +615,11 @@ class Table:
         """The type for a member by its JSON schema; None to wait for the first value."""
         raise NotImplementedError
 
-    def column_for(self, member: str, values: list, kinds: set) -> str | None:
+    def column_for(self, member: str, values: Column, kinds: set) -> str | None:
         """As `column`, for these values; `kinds` are the Python types among them, without None."""
         raise NotImplementedError
 
-    def encode(self, values: list, type: str, kinds: set) -> tuple:
+    def encode(self, values: Column, type: str, kinds: set) -> tuple:
         """The values as a column of `type` takes them, and the rows whose value it does not hold exactly."""
         raise NotImplementedError
 
@@ -626,7 +627,7 @@ class Table:
         """Adds the encoded rows whose record is not stored yet, and returns their number."""
         raise NotImplementedError
 
-    def merge(self, columns: dict, changes: list) -> int:
+    def merge(self, columns: dict, changes: Changes) -> int:
         """Applies each Change with its encoded row, unless the stored row is newer. Returns the rows gained."""
         raise NotImplementedError
 
@@ -640,20 +641,6 @@ def type_for_schema(schema: dict, types: dict) -> str | None:
     names = schema.get("type", [])
     found = {types.get(name) for name in ([names] if isinstance(names, str) else names) if name != "null"}
     return found.pop() if len(found) == 1 else None
-
-
-def fields_in(rows: list) -> list:
-    """Returns each field's name, its values, and the Python types of the values other than None."""
-    return [(member, values, set(map(type, values)) - {type(None)}) for member, values in columns_in(rows)]
-
-
-def columns_in(rows: list):
-    """Each member of some dicts with its values, None where it is missing."""
-    shapes = dict.fromkeys(map(tuple, rows))
-    if len(shapes) == 1:
-        return zip(*shapes, zip(*map(dict.values, rows)))  # five times as fast
-    return ((member, [row.get(member) for row in rows])
-            for member in dict.fromkeys(itertools.chain.from_iterable(shapes)))
 
 
 def refuse_shared(places: dict) -> None:

@@ -53,11 +53,14 @@ def without_half_pairs(value):
 
 def moments(emitted: list) -> list:
     """ISO 8601 from milliseconds since 1970: `moments(["1500"])` is `["1970-01-01 00:00:01.500+00:00"]`."""
-    if not "".join(emitted).isdigit() or min(map(len, emitted)) < 4:
-        emitted = [str(max(0, int(float(milliseconds)))).zfill(4) for milliseconds in emitted]
+    distinct = list(set(emitted))  # the records of one append share their time
+    digits = distinct
+    if not "".join(digits).isdigit() or min(map(len, digits)) < 4:
+        digits = [str(max(0, int(float(milliseconds)))).zfill(4) for milliseconds in digits]
     seconds = {second: time.strftime("%Y-%m-%d %H:%M:%S.", time.gmtime(int(second)))
-               for second in {milliseconds[:-3] for milliseconds in emitted}}
-    return [seconds[milliseconds[:-3]] + milliseconds[-3:] + "+00:00" for milliseconds in emitted]
+               for second in {milliseconds[:-3] for milliseconds in digits}}
+    texts = [seconds[milliseconds[:-3]] + milliseconds[-3:] + "+00:00" for milliseconds in digits]
+    return list(map(dict(zip(distinct, texts)).__getitem__, emitted))
 
 
 def milliseconds_of(moment: datetime.datetime | str) -> int:

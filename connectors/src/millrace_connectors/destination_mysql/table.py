@@ -15,7 +15,8 @@ import pymysql
 
 from .. import mysql
 from ..destination import Stream
-from ..destination_keys import Change, canonical_number
+from ..destination_keys import Changes, canonical_number
+from ..destination_records import Column
 from ..destination_state import chunks, literal, literals
 from ..protocol import ConfigError
 from ..tables import BOOKKEEPING, Progress, RecordError, Table, type_for_schema
@@ -81,9 +82,9 @@ class MySQLTable(Table):
         self._expects_new = not stored
         return len(rows) - len(stored)
 
-    def merge(self, columns: Columns, changes: list[Change]) -> int:
-        rows = self._rows(columns, (change.key for change in changes))
-        if not any(change.is_delete for change in changes) and self._insert_if_all_new(columns, rows):
+    def merge(self, columns: Columns, changes: Changes) -> int:
+        rows = self._rows(columns, changes.keys)
+        if not any(changes.deletes) and self._insert_if_all_new(columns, rows):
             return len(rows)
         stored = self._versions(list(rows))
         inserted: list[str] = []
@@ -196,7 +197,7 @@ class MySQLTable(Table):
 
     # Columns
 
-    def column_for(self, member: str, values: Sequence[Any], kinds: set[type]) -> str | None:
+    def column_for(self, member: str, values: Column, kinds: set[type]) -> str | None:
         wanted = fields.type_of(values, kinds)
         name = self.column(member, wanted)
         assert name is not None, "InnoDB's limit on columns is below COLUMNS_MAX"
@@ -252,7 +253,7 @@ class MySQLTable(Table):
             return True
         return type(value) is Number and fields.type_of_number(canonical_number(value)) != fields.JSON
 
-    def encode(self, values: Sequence[Any], type: str, kinds: set[Any]) -> tuple[Sequence[str], list[int]]:
+    def encode(self, values: Column, type: str, kinds: set[Any]) -> tuple[Sequence[str], list[int]]:
         return fields.encode(values, type, kinds)
 
     def type_of_schema(self, schema: dict[str, Any]) -> str | None:

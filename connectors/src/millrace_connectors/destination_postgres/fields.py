@@ -5,7 +5,9 @@ Everything here works on a whole column of a batch: a loop over single values wo
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
+from ..destination_records import Column
 from ..values import UNSTORABLE, Number, json_text
 
 NULL = "\\N"
@@ -15,8 +17,10 @@ NOT_FINITE = ("NaN", "Infinity", "-Infinity")
 DIGITS_BEFORE_MAX, DIGITS_AFTER_MAX = 131072, 16383
 NUMBER = re.compile(r"(-?)(\d+)(?:\.(\d*))?(?:[eE]([+-]?\d{1,9}))?")
 # Text that is free of these is held exactly. A few harmless texts match too.
-SUSPECT_NUMBER = re.compile(r"-0(?![.\d])|-0\.0|[eE][+-]?\d{3}|\d{9999}")
-SUSPECT_STRING = re.compile(r"\\u0000|\\ud[89a-f]")
+NEGATIVE_ZERO = re.compile(r"-0(?![.\d])|-0\.0")
+LONG_EXPONENT = re.compile(r"[eE][+-]?\d{3}")
+LONG_NUMBER = re.compile(r"\d{9999}")
+SUSPECT_ESCAPE = re.compile(r"\\u0000|\\ud[89a-f]")
 
 
 def type_of(kinds: set) -> str:
@@ -28,52 +32,62 @@ def type_of(kinds: set) -> str:
     return "boolean" if kinds == {bool} else "jsonb"
 
 
-def fit_numeric(values: list) -> bool:
+def fit_numeric(values: Iterable) -> bool:
     """Whether all are numbers, or the strings that stand for what JSON has no number for."""
     return all(value is None or type(value) is Number or value in NOT_FINITE for value in values)
 
 
-def encode(values: list, type: str, kinds: set) -> tuple:
+def encode(values: Column, type: str, kinds: set) -> tuple:
     """The fields for a column of `type`, and the rows whose value it cannot hold exactly.
 
     `kinds` are the Python types among the values, without None.
     """
     texts = texts_of(values, type, kinds)
-    joined = ",".join(filter(None, texts))
-    changed = []
-    if is_suspect(joined, type):
+    joined, has_nulls = join(texts)
+    if is_suspect(texts, joined, type):
         held = [nearest(value) for value in values]
         changed = [row for row, value in enumerate(values) if held[row] != value]
-        texts = texts_of(held, type, kinds)
-        joined = ",".join(filter(None, texts))
-    return escape(texts, joined), changed
+        return escape(texts_of(Column(held), type, kinds)), changed
+    return escape_joined(texts, joined, has_nulls), []
 
 
-def texts_of(values: list, type: str, kinds: set) -> list:
+def join(texts: list) -> tuple:
+    """The texts with commas between them, and whether any is None."""
+    try:
+        return ",".join(texts), False
+    except TypeError:
+        return ",".join(filter(None, texts)), True
+
+
+def texts_of(values: Column, type: str, kinds: set) -> list:
     if type != "jsonb" and kinds <= {str, Number}:
-        return values
+        return values.texts()
     as_they_are = (str, Number) if type != "jsonb" else ()
     return [value if value is None or isinstance(value, as_they_are) else json_text(value) for value in values]
 
 
-def is_suspect(joined: str, type: str) -> bool:
+def is_suspect(texts: list, joined: str, type: str) -> bool:
     """Whether some value may have to be changed by `nearest`."""
     if type == "boolean":
         return False
-    if type == "numeric" and "-0" not in joined and "e" not in joined and "E" not in joined:
-        return max(map(len, joined.split(","))) > 9999
     if type in ("numeric", "jsonb"):
-        return SUSPECT_NUMBER.search(joined) is not None or SUSPECT_STRING.search(joined) is not None
+        # One pattern for all cases would be tried at every character.
+        return bool("-" in joined and NEGATIVE_ZERO.search(joined) or "\\" in joined and SUSPECT_ESCAPE.search(joined)
+                    or ("e" in joined or "E" in joined) and LONG_EXPONENT.search(joined)
+                    or max(map(len, filter(None, texts)), default=0) >= 9999 and LONG_NUMBER.search(joined))
     return "\0" in joined if joined.isascii() else UNSTORABLE.search(joined) is not None
 
 
-def escape(texts: list, joined: str | None = None) -> list:
-    """COPY's escapes, and its mark for None. `joined` holds the characters of all texts, if they are at hand."""
-    joined = "".join(filter(None, texts)) if joined is None else joined
+def escape(texts: list) -> list:
+    """COPY's escapes, and its mark for None."""
+    return escape_joined(texts, *join(texts))
+
+
+def escape_joined(texts: list, joined: str, has_nulls: bool) -> list:
     if "\\" in joined or "\n" in joined or "\t" in joined or "\r" in joined:
         texts = [text and text.replace("\\", "\\\\").replace("\n", "\\n").replace("\t", "\\t").replace("\r", "\\r")
                  for text in texts]
-    return [NULL if text is None else text for text in texts] if None in texts else texts
+    return [NULL if text is None else text for text in texts] if has_nulls else texts
 
 
 def nearest(value):

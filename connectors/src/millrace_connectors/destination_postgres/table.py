@@ -3,7 +3,8 @@ from __future__ import annotations
 
 import psycopg
 
-from ..destination_keys import SHARD_DIGITS_MAX
+from ..destination_keys import SHARD_DIGITS_MAX, Changes
+from ..destination_records import Column
 from ..protocol import ConfigError
 from ..tables import BOOKKEEPING, RECORD_IDENTITY, Table, type_for_schema
 from ..values import Number, quoted
@@ -69,7 +70,7 @@ class PostgresTable(Table):
             raise ConfigError(f"the table {quoted(*table)} is in a publication but has no replica identity. Ask its"
                               f" owner to run: {statement}") from None
 
-    def column_for(self, member: str, values: list, kinds: set) -> str | None:
+    def column_for(self, member: str, values: Column, kinds: set) -> str | None:
         """The column for these values: made if need be, or given another type, which is jsonb if it has values."""
         wanted = "numeric" if kinds == {str, Number} and fields.fit_numeric(values) else fields.type_of(kinds)
         name = self.column(member, wanted)
@@ -109,7 +110,7 @@ class PostgresTable(Table):
     def has_user_type(self, name: str) -> bool:
         return self.columns[name] != self.state.columns[name]
 
-    def accepts(self, name: str, values: list, kinds: set) -> bool:
+    def accepts(self, name: str, values: Column, kinds: set) -> bool:
         """Whether the column's type can parse all values."""
         try:
             with self.connection.transaction(force_rollback=True):
@@ -132,9 +133,9 @@ class PostgresTable(Table):
                 or present == "numeric" and fields.fit_numeric([value]))
 
     def can_parse(self, name: str, value: object) -> bool:
-        return value is None or name not in self.columns or self.accepts(name, [value], {type(value)})
+        return value is None or name not in self.columns or self.accepts(name, Column([value]), {type(value)})
 
-    def encode(self, values: list, type: str, kinds: set) -> tuple:
+    def encode(self, values: Column, type: str, kinds: set) -> tuple:
         return fields.encode(values, type, kinds)
 
     def append(self, columns: dict) -> int:
@@ -147,15 +148,16 @@ class PostgresTable(Table):
         self.expects_new = added == len(columns["_airbyte_raw_id"])
         return added
 
-    def merge(self, columns: dict, changes: list) -> int:
-        generations = [None if change.is_delete else str(self.stream.generation) for change in changes]
-        columns["_airbyte_generation_id"] = generations
-        if None in generations or any(fields.NULL in columns[name] for name in self.key_columns()):
+    def merge(self, columns: dict, changes: Changes) -> int:
+        if has_deletes := any(changes.deletes):
+            generation = str(self.stream.generation)
+            columns["_airbyte_generation_id"] = [None if is_delete else generation for is_delete in changes.deletes]
+        if has_deletes or any(fields.NULL in columns[name] for name in self.key_columns()):
             self.expects_new = False
         # Keys that differ as JSON can be equal in the user's type, or after `nearest`.
         may_repeat_keys = any(map(self.has_user_type, self.key_columns())) or any(columns["_airbyte_meta"])
         added = self.stage_and_insert(columns)
-        return self.merge_staged(None in generations, may_repeat_keys) if added is None else added
+        return self.merge_staged(has_deletes, may_repeat_keys) if added is None else added
 
     def stage_and_insert(self, columns: dict) -> int | None:
         """Fills the temporary table. If all of its rows are new, inserts them and returns their number."""
@@ -185,7 +187,9 @@ class PostgresTable(Table):
     def row_hash(self) -> str:
         """The hash of the row `stored`. In the text of a row, a null is empty and a value's commas are quoted."""
         values = ", ".join(f"stored.{quoted(name)}" for name in self.checksum.columns)
-        return f"hashtext(rtrim(ROW({values})::text, ',)'))" if values else "0"
+        # Trimming bytes is much faster than trimming characters, and SQL_ASCII prevents any conversion.
+        trimmed = f"btrim(convert_to(ROW({values})::text, 'SQL_ASCII'), ',)')"
+        return f"hashtext(convert_from({trimmed}, 'SQL_ASCII'))" if values else "0"
 
     def hash_all_rows(self) -> int:
         return int(self.query(f"SELECT coalesce(sum({self.row_hash()}), 0) FROM {quoted(*self.current)} stored")[0][0])

@@ -9,6 +9,7 @@ import zlib
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 
+from ..destination_keys import Changes
 from ..tables import BOOKKEEPING, RECORD_IDENTITY, Table
 from ..values import HALF_PAIR, Number, quoted, readable_json, without_half_pairs
 
@@ -72,9 +73,9 @@ class SQLiteTable(Table):
         return self.insert_if_all_new(columns) or self.write_by_key(
             columns, lambda: write(list(columns), zip(*columns.values())))
 
-    def merge(self, columns: dict, changes: list) -> int:
+    def merge(self, columns: dict, changes: Changes) -> int:
         has_null_key = any(None in columns[name] for name in self.key_columns())
-        if has_null_key or any(change.is_delete for change in changes):
+        if has_null_key or any(changes.deletes):
             self.expects_new = False
         return self.insert_if_all_new(columns) or self.write_by_key(
             columns, lambda: self.merge_rows(columns, changes, self.upsert_nullable if has_null_key else self.upsert))
@@ -135,7 +136,7 @@ class SQLiteTable(Table):
     def is_replaceable(self) -> str:
         return IS_REPLACEABLE if self.compares_times else "1"
 
-    def merge_rows(self, columns: dict, changes: list, upsert: Callable[[list, list], None]) -> None:
+    def merge_rows(self, columns: dict, changes: Changes, upsert: Callable[[list, list], None]) -> None:
         table, key = quoted(*self.current), self.key_columns()
         versioned = [*RECORD_IDENTITY, *key]
         matches = self.matches(versioned)
@@ -144,7 +145,7 @@ class SQLiteTable(Table):
         self.connection.executemany(
             f"DELETE FROM {table} WHERE {matches} AND rowid < (SELECT max(rowid) FROM {table} WHERE {matches})",
             [values for values in keys if None in values])
-        for is_delete, run in itertools.groupby(zip(changes, keys, rows), lambda item: item[0].is_delete):
+        for is_delete, run in itertools.groupby(zip(changes.deletes, keys, rows), lambda item: item[0]):
             if is_delete:
                 self.connection.executemany(f"DELETE FROM {table} WHERE {matches} AND {self.is_replaceable}",
                                             [values for _, values, _ in run])
