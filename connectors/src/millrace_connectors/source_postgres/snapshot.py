@@ -17,6 +17,7 @@ from .replication import next_lsn, parse_lsn, value
 from .tables import Table
 from .values import Type
 
+BLOCK_BYTES = 32 << 10
 CHUNK_BYTES = 8 << 20
 CHUNK_ROWS_FIRST = 5_000
 CHUNK_ROWS_MAX = 200_000
@@ -31,9 +32,15 @@ def expressions(columns: dict[str, Type]) -> sql.Composed:
         for name, type in columns.items())
 
 
-def rows(connection, table: Table, columns: list, where: sql.Composable = sql.SQL("true"), limit: int | None = None
-         ) -> Iterator[tuple]:
+def rows(connection, table: Table, columns: list, where: sql.Composable = sql.SQL("true")) -> Iterator[tuple]:
     """Each row as a JSON object on one line, with the values of `columns` for `fields`; ordered by these."""
+    for block in blocks(connection, table, columns, where, None):
+        yield from map(split_row, block)
+
+
+def blocks(connection, table: Table, columns: list, where: sql.Composable, limit: int | None
+           ) -> Iterator[list[memoryview]]:
+    """The lines of the COPY for `rows`, in lists of about BLOCK_BYTES."""
     names = sql.SQL(", ").join(sql.Identifier("t", name) for name in columns)
     query = sql.SQL(
         "COPY (SELECT row_to_json(r.*){extra}"
@@ -45,14 +52,33 @@ def rows(connection, table: Table, columns: list, where: sql.Composable = sql.SQ
         order=sql.SQL(" ORDER BY {}").format(names) if columns else sql.SQL(""),
         limit=sql.SQL(" LIMIT {}").format(limit) if limit else sql.SQL(""))
     with reading(table.title), connection.cursor().copy(query) as copy:
-        for row in copy:
-            row = bytes(row)
-            if row.startswith(QUOTE):  # a value of type json has line breaks
-                end = row.index(QUOTE, 1)
-                yield row[1:end].replace(b"\n", b" ").replace(b"\r", b" "), row[end + 2:-1]
-            else:
-                data, _, rest = row[:-1].partition(DELIMITER)
-                yield data, rest
+        block, size = [], 0
+        while line := copy.read():
+            block.append(line)
+            size += len(line)
+            if size >= BLOCK_BYTES:
+                yield block
+                block, size = [], 0
+        if block:
+            yield block
+
+
+def split_row(line: memoryview) -> tuple[bytes, bytes]:
+    """The JSON object of a line, and the columns that follow it."""
+    row = bytes(line)
+    if row.startswith(QUOTE):  # a value of type json has line breaks
+        end = row.index(QUOTE, 1)
+        return row[1:end].replace(b"\n", b" ").replace(b"\r", b" "), row[end + 2:-1]
+    data, _, rest = row[:-1].partition(DELIMITER)
+    return data, rest
+
+
+def objects_in(block: list[memoryview], column_count: int) -> list[bytes]:
+    """The JSON object of each line."""
+    text = b"".join(block)
+    if QUOTE in text:
+        return [split_row(line)[0] for line in block]
+    return text.replace(b"\n", DELIMITER).split(DELIMITER)[:-1:column_count + 1]
 
 
 def fields(rest: bytes) -> list:
@@ -115,11 +141,14 @@ def copy_rows(connection, table: Table, stream: StreamProgress, progress: Progre
     ending = change_fields(stream.lsn, now.isoformat()).encode()
     emitted_at = int(now.timestamp() * 1000)
     count = size = 0
-    key = b""
-    for data, key in rows(connection, table, table.key, where, limit):
-        progress.record(table, data[:-1] + ending, emitted_at)
-        count += 1
-        size += len(data)
+    last = None
+    for block in blocks(connection, table, table.key, where, limit):
+        objects = objects_in(block, len(table.key))
+        for data in objects:
+            progress.record(table, data[:-1] + ending, emitted_at)
+        count += len(objects)
+        size += sum(map(len, objects))
+        last = block[-1]
     # The transaction still locks the table, so these are the policies that applied to the rows above.
     reject(row_security_problems(connection, table))
-    return count, size, key
+    return count, size, split_row(last)[1] if last else b""
