@@ -240,7 +240,9 @@ def completion(shell: str) -> str:
 def packaged(unit: str) -> str:
     """Returns the unit with the package's paths and default connector directory, and without the manual steps."""
     start = unit.index("[Unit]")
-    return unit[start:].replace("ExecStart=/usr/local/bin/", f"ExecStart=/{LAUNCHER} /{CONNECTOR_TYPES} /usr/bin/")
+    home = "# Connectors need a home directory. Without libnss-systemd, the dynamic user has none.\nEnvironment=HOME=/"
+    return unit[start:].replace(
+        "ExecStart=/usr/local/bin/", f"{home}\nExecStart=/{LAUNCHER} /{CONNECTOR_TYPES} /usr/bin/")
 
 
 def depends(*files: pathlib.Path) -> str:

@@ -101,7 +101,8 @@ exec unshare --mount --pid --fork --kill-child --uts --ipc --net --cgroup bash -
         self.process.kill()
         self.process.wait()
         end = time.monotonic() + PATIENCE
-        while any(path.read_text() for path in self.group.rglob("cgroup.procs")) and time.monotonic() < end:
+        # A process leaves cgroup.procs while its threads are still exiting, and they keep the group busy.
+        while "populated 1" in (self.group / "cgroup.events").read_text() and time.monotonic() < end:
             time.sleep(0.05)
         for path in sorted(self.group.rglob("*"), reverse=True):
             if path.is_dir():

@@ -185,7 +185,7 @@ def test_both_packages_contain_the_connectors(packages: dict[str, pathlib.Path],
     for program in (tmp_path / "usr/bin/millrace", next(tmp_path.glob("millrace-*/millrace"))):
         with socket.socket() as refusing:
             refusing.bind(("127.0.0.1", 0))
-            variables = {"PATH": os.environ["PATH"],
+            variables = {**{name: value for name, value in os.environ.items() if not name.startswith("MILLRACE_")},
                          "MILLRACE_CONNECTOR_REGISTRY": f"http://127.0.0.1:{refusing.getsockname()[1]}"}
             for arguments, code in ((["install", "destination-sqlite==1"], 64), (["search", "sqlite"], 69),
                                     (["upgrade", "destination-sqlite", "--connectors", tmp_path], 64)):
@@ -201,7 +201,7 @@ def test_both_packages_contain_the_connectors(packages: dict[str, pathlib.Path],
 def test_the_archive_serves_with_the_default_types(packages: dict[str, pathlib.Path], tmp_path: pathlib.Path) -> None:
     subprocess.run(["tar", "xzf", packages["archive"], "-C", tmp_path], check=True)
     [archive] = tmp_path.iterdir()
-    settings = json.loads(subprocess.check_output([archive / "serve", "--print-config"], env={"PATH": os.defpath}))
+    settings = json.loads(subprocess.check_output([archive / "serve", "--print-config"]))
     assert settings["connectors"] == str(archive / "types")
     for name in DEFAULT_TYPES:
         [program] = json.loads((archive / f"types/{name}.json").read_text())["command"]

@@ -257,4 +257,4 @@ def test_the_real_cdk_imports_records_with_an_installed_manifest(registry, tmp_p
                        streams=[{"name": "issues", "stream": "issues"}])
         assert server.connector("shop")["config"] == {"token": "****"}
         server.wait_for("shop", "completed", seconds=180)
-        assert server.values("issues") == [{**issue, "seen": 2}]
+        assert list(map(json.loads, server.values("issues"))) == [{**issue, "seen": 2}]
