@@ -149,6 +149,22 @@ def test_a_new_column_is_discovered(server, program):
     until(lambda: program.calls("read")[-1]["catalog"]["streams"][0]["stream"]["json_schema"], seconds=120)
 
 
+def test_a_stream_that_cannot_be_added_stops_no_other(server, program):
+    program.plan(record({"id": 1}), state())
+    program.connect()
+    server.wait_for("c", "completed")
+    program.plan(record({"id": 2}), state(2))
+    streams = [{"name": "later", "stream": "t"}, {"name": "rows", "stream": "s"}]
+    assert server.request("PATCH", "/v1/connectors/c?create=true", {"streams": streams}).status == 200
+    until(lambda: "no stream later" in server.get("/v1/problems").body.decode() and len(values(server)) == 2)
+    program.plan(record({"id": 3}, "later"), streams=[ROWS, {**ROWS, "name": "later"}])
+    server.act("c", "restart")
+    until(lambda: "no stream later" not in server.get("/v1/problems").body.decode() and server.read_all("t"))
+    program.plan(streams=[{**ROWS, "name": "later"}])
+    server.act("c", "restart")
+    assert "no stream rows" in server.wait_for("c", "failed")["last_error"]["message"]
+
+
 def test_only_a_source_that_has_worked_is_retried_after_a_configuration_error(server, program):
     program.plan(FORBIDDEN, code=1)
     program.connect()

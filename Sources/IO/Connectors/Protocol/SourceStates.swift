@@ -26,11 +26,33 @@ package struct SourceStates: Equatable, Sendable {
       for (kind, message) in state["gaps"]?.asObject ?? [:] {
         found.append(
           CopyDifference(
-            kind == "row_skipped" ? .lasting : .sourceGap, message.asString ?? "",
+            ["row_skipped", "not_captured"].contains(kind) ? .lasting : .sourceGap,
+            message.asString ?? "",
             at: Timestamp(milliseconds: state["gap_times"]?[kind]?.asInteger ?? time)))
       }
     }
     return found
+  }
+
+  /// Whether the source may have read this stream before. A state without a namespace can be that of any stream with its
+  /// name, and a legacy state that of any stream.
+  package func mayCover(_ stream: SourceStream) -> Bool {
+    entries.contains { scope, value in
+      var names: [StreamName] = []
+      switch scope {
+      case .legacy: return true
+      case .stream(let name): names = [name]
+      case .global:
+        let state = value.withUnsafeReadableBytes { try? JSONRepair.tree($0) }
+        names = (state?["global"]?["stream_states"]?.asArray ?? []).compactMap {
+          StreamName($0["stream_descriptor"])
+        }
+      }
+      return names.contains {
+        $0.name == stream.name
+          && ($0.namespace == nil || stream.namespace == nil || $0.namespace == stream.namespace)
+      }
+    }
   }
 
   /// Stores a state. Legacy and typed states replace each other, because no source reads both.

@@ -305,7 +305,7 @@ final class ConnectorRunner {
     do throws(CatalogMismatch) {
       let start = try SourceStart(
         wanted, into: streams, from: offer, specification,
-        services.engine)
+        resuming: checkpoint??.withUnsafeReadableBytes { SourceStates(array: $0) }, services.engine)
       isRepeating = !start.catalog.fullRefreshStreams.isEmpty
       open(
         targets: start.targets, refreshing: start.targets,
@@ -369,6 +369,7 @@ final class ConnectorRunner {
         states.notes.reopenMarkedRefresh(of: route.stream)
       }
     }
+    start.noteOmissions(in: &states.notes.differences, at: now)
     start.beginRefreshes(in: &states, hasPosition: opened.position != nil)
     let tables = TableAccess(
       engine: services.engine, queries: services.views.queries, on: runExecutor.executor)
@@ -505,7 +506,8 @@ final class ConnectorRunner {
     }
   }
 
-  /// Replies with the latest state that a source has stored, even if a reset has discarded it.
+  /// Replies with the latest state that a source has stored, even if a reset has discarded it, or with nil if it has
+  /// never stored a checkpoint.
   func findLastState(reply: @escaping (Result<ByteBuffer?, LogError>) -> Void) {
     RunJournal.read(
       JournalOwner(connector, engine: services.engine), generation: settings.generation,
@@ -514,9 +516,10 @@ final class ConnectorRunner {
       reply(
         result.map {
           let stored = checkpoint.flatMap { $0 } ?? $0.position(of: generation)
-          return (stored ?? $0.position(before: generation))?.withUnsafeReadableBytes {
-            SourceStates(array: $0)?.document
+          let states = (stored ?? $0.position(before: generation))?.withUnsafeReadableBytes {
+            SourceStates(array: $0)
           }
+          return $0.hasCheckpoint || states != nil ? (states ?? SourceStates()).document : nil
         })
     }
   }

@@ -6,22 +6,39 @@ struct SourceStart {
   private(set) var catalog = ConfiguredCatalog()
   private(set) var routes: [SourceRoute] = []
   let matcher: StreamMatcher
+  /// Why some streams are left out. A stream that cannot be added must not stop those that the source already reads.
+  private var omissions: [String] = []
+  private static let omissionPrefix = "A stream is not read. "
 
-  /// - Parameter streams: The Millrace stream for each element of `wanted`.
+  /// - Parameters:
+  ///   - streams: The Millrace stream for each element of `wanted`.
+  ///   - states: The position that the source has stored.
   init(
     _ wanted: [SourceStream], into streams: [Stream], from offer: ConfiguredCatalog.Offer,
-    _ specification: Specification?, _ engine: Engine
+    _ specification: Specification?, resuming states: SourceStates?, _ engine: Engine
   ) throws(CatalogMismatch) {
     let routeCounts = Dictionary(streams.map { ($0.name, 1) }, uniquingKeysWith: +)
-    for (index, (wanted, stream)) in zip(wanted, streams).enumerated() {
-      let (name, key, cursor) = try catalog.add(wanted, from: offer)
-      var route = SourceRoute(name: name, stream: stream, key: key)
-      (route.isMirrored, route.cursor) = (wanted.isMirrored, cursor)
+    for (entry, stream) in zip(wanted, streams) {
+      var (route, extended): (SourceRoute, ConfiguredCatalog)
+      extended = catalog
+      do throws(CatalogMismatch) {
+        let (name, key, cursor) = try extended.add(entry, from: offer)
+        route = SourceRoute(name: name, stream: stream, key: key)
+        (route.isMirrored, route.cursor) = (entry.isMirrored, cursor)
+        route.isOnlyWriter = engine.writerCount(of: stream) == 1 && routeCounts[stream.name] == 1
+        try Self.check(route, in: extended)
+      } catch {
+        guard let states, !states.mayCover(entry), wanted.contains(where: states.mayCover) else {
+          throw error
+        }
+        omissions.append(Self.omissionPrefix + error.description)
+        continue
+      }
+      catalog = extended
+      let (index, name, key) = (routes.count, route.name, route.key)
       if specification?.readsConfirmations == true {
         catalog.extend(index, with: ["confirms": true])
       }
-      route.isOnlyWriter = engine.writerCount(of: stream) == 1 && routeCounts[stream.name] == 1
-      try Self.check(route, in: catalog)
       if specification?.marksSnapshots == true, catalog.changeStreams.contains(name),
         route.isOnlyWriter, !key.isEmpty
       {
@@ -30,7 +47,7 @@ struct SourceStart {
         var extensions: JSONObject = ["snapshots": true]
         if route.fillsUnchanged { extensions["fills_unchanged"] = true }
         catalog.extend(index, with: extensions)
-      } else if wanted.isMirrored || stream.table != nil && route.isOnlyWriter {
+      } else if entry.isMirrored || stream.table != nil && route.isOnlyWriter {
         route.snapshotEnd = .endOfRun
       }
       routes.append(route)
@@ -76,6 +93,18 @@ struct SourceStart {
   var repeatedStreams: Set<StreamName>? {
     catalog.fullRefreshStreams.count == routes.count
       ? nil : matcher.withAliases(catalog.fullRefreshStreams)
+  }
+
+  /// Lists the omitted streams, and no longer those that are read again.
+  func noteOmissions(in differences: inout [CopyDifference], at time: Timestamp) {
+    let current = omissions.map { CopyDifference(.lasting, $0, at: time) }
+    differences.removeAll { known in
+      known.message.hasPrefix(Self.omissionPrefix)
+        && !current.contains { $0.message == known.message }
+    }
+    for omission in current where !differences.contains(where: { $0.message == omission.message }) {
+      differences.note(omission)
+    }
   }
 
   /// A snapshot does not report the rows that were deleted before it.
