@@ -34,8 +34,8 @@ package struct SourceStates: Equatable, Sendable {
     return found
   }
 
-  /// Whether the source may have read this stream before. A state without a namespace can be that of any stream with its
-  /// name, and a legacy state that of any stream.
+  /// Whether the source may have read this stream before. A state without a namespace can be that of any stream with
+  /// its name, and a legacy state that of any stream.
   package func mayCover(_ stream: SourceStream) -> Bool {
     entries.contains { scope, value in
       var names: [StreamName] = []
