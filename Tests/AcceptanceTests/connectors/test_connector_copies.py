@@ -85,7 +85,8 @@ def test_another_destination_gets_no_synthetic_deletes_and_is_listed(server, tmp
     put(server, (1, 0))
     delete(server, 1)
     assert wait_for_problem(server, "other", "copy_differs")["action"]
-    assert all(json.loads(line) == {"id": 1, "n": 1} for line in file.read_text().splitlines())
+    for row in map(json.loads, file.read_text().splitlines()):
+        assert row.pop("_millrace_cursor") and row == {"id": 1, "n": 1}
 
 
 def test_a_destination_of_a_view_starts_with_its_rows(server, export):
