@@ -6,7 +6,8 @@
     bench/run.sh background|application
     bench/run.sh pull|consume-sse|webhooks|webhook-scaling|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams
-    bench/run.sh connectors|database-connectors|membership|sql|nexmark|views|own-rows|large-state|tables|tiering
+    bench/run.sh connectors|database-connectors|copy-cost
+    bench/run.sh membership|sql|nexmark|views|own-rows|large-state|tables|tiering
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards|cluster-pools
     BEFORE=/old/millrace bench/run.sh change [ROW…]   Fails if a row is more than 10 % behind BEFORE
     bench/run.sh headline                             Runs the benchmarks that the docs quote
@@ -41,7 +42,7 @@ Environment variables:
     POOL_CHURN_SECONDS  Duration of its churn part (default: 1800)
     POOL_CHURN_RATE     New streams per second in that part (default: 10)
     FANOUT_READERS   Numbers of readers in the fanout benchmark (default: 200,2000)
-    DATABASE_ROWS    Number of rows in the database-connectors benchmark (default: 1000000)
+    DATABASE_ROWS    Number of rows in the database-connectors and copy-cost benchmarks (default: 1000000)
     SQL_PARTS      Parts of the sql benchmark to run (default: scan,latency,fanout,memory)
     SQL_RECORDS    Number of records that its scan and latency parts query (default: 2000000)
     SQL_READERS    Number of readers in its fanout part (default: 2000)
@@ -78,6 +79,7 @@ from harness import (
     cluster,
     compression,
     connectors,
+    copy_cost,
     databases,
     headline,
     inboxes,
@@ -102,7 +104,7 @@ from harness import (
 
 ALL = (workloads.ALL | realistic.ALL | compression.ALL | inboxes.ALL | connectors.ALL | cluster.ALL | outages.ALL
        | databases.ALL | sql.ALL | nexmark.ALL | views.ALL | short_streams.ALL | webhook_scaling.ALL
-       | instructions.ALL | pools.ALL | sustained_keys.ALL | tiering.ALL | tables.ALL
+       | instructions.ALL | pools.ALL | sustained_keys.ALL | tiering.ALL | tables.ALL | copy_cost.ALL
        | large_state.ALL | own_rows.ALL | background.ALL | application.ALL | {"membership": membership.measure})
 
 
