@@ -3,7 +3,10 @@ import ArgumentParser
 
 package enum ClientCommands {
   /// The environment variables that these commands read.
-  package static let variables = ["MILLRACE_URL", "MILLRACE_TOKEN", "MILLRACE_PROFILE"]
+  package static let variables = [
+    "MILLRACE_URL", "MILLRACE_TOKEN", "MILLRACE_PROFILE", "MILLRACE_CONNECTOR_REGISTRY",
+    "MILLRACE_CONNECTOR_SOURCES",
+  ]
 
   package static var records: [any ParsableCommand.Type] {
     [

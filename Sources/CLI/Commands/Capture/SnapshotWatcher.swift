@@ -4,8 +4,8 @@ import Wire
 struct SnapshotWatcher {
   /// The source keeps retrying after the command has given up.
   private static let failuresMax = 5
-  /// A source that was restarted after a failure must run for this long, because its tables may already be complete.
-  private static let recoveryTime = Duration.seconds(3)
+  /// The tables of a source that has failed may already be complete, so it must checkpoint or run for this long.
+  private static let recoveryTime = Duration.seconds(30)
 
   private let client: Client
   private let source: String
@@ -14,7 +14,7 @@ struct SnapshotWatcher {
   /// The time of the source's last error that needs no further report.
   private var lastErrorAt: JSONValue?
   private var failures = 0
-  private let runningTimeMin: Duration
+  private var runningTimeMin = Duration.zero
   /// The latest status of each table, by stream.
   private(set) var statuses: [String: JSONValue] = [:]
 
@@ -23,8 +23,6 @@ struct SnapshotWatcher {
     self.source = source.name
     self.tables = tables
     lastErrorAt = source.existing?.at("last_error.at")
-    let state = source.existing?["state"]
-    runningTimeMin = state == "failed" || state == "backoff" ? Self.recoveryTime : .zero
   }
 
   /// - Throws: if the source is paused or fails, or if a table cannot store its rows.
@@ -66,6 +64,7 @@ struct SnapshotWatcher {
       let isFresh = isSent ? try catchUp(table.stream) : false
       let status = try client.json(
         ClientRequest("GET", ClientRequest.path("streams", table.stream, "table")))
+      let isCopied = table.isNew || statuses[table.stream] != nil
       statuses[table.stream] = status
       if status["state"] == "backoff", let message = status.at("last_error.message")?.asString {
         throw CommandError(
@@ -77,7 +76,7 @@ struct SnapshotWatcher {
         incomplete.append(table)
         continue
       }
-      guard !Terminal.error.isTerminal else { continue }
+      guard isCopied, !Terminal.error.isTerminal else { continue }
       Messages.notice(
         "copied \(table.title), \(Readable.count(status["rows"]?.asCount ?? 0, "row"))")
     }
@@ -97,6 +96,10 @@ struct SnapshotWatcher {
   private mutating func checkSource() throws(CommandError) -> Bool {
     let connector = try client.json(ClientRequest("GET", ClientRequest.path("connectors", source)))
     try CaptureSource.requireNotPaused(connector)
+    let failedAt = connector.at("last_error.at")?.asString ?? ""
+    let hasRecovered =
+      connector["state"] == "completed" || connector.at("checkpoint.at")?.asString ?? "" >= failedAt
+    runningTimeMin = hasRecovered ? .zero : Self.recoveryTime
     guard let error = connector["last_error"], !error.isNull, error["at"] != lastErrorAt else {
       return connector["state"] == "running" || connector["state"] == "completed"
     }

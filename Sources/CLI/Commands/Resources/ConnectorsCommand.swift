@@ -205,7 +205,12 @@ struct ConnectorsCreate: ClientCommand {
     try fields.filter.explainingErrors { () throws(CommandError) in
       var request = ClientRequest("PUT", ClientRequest.path("connectors", name), json: body)
       request.query = fields.query
-      try response.show(withConnectorTimeout(request))
+      do throws(CommandError) { try response.show(withConnectorTimeout(request)) } catch {
+        guard error.problem?.code == "stream_not_found", !fields.read.isEmpty else { throw error }
+        var explained = error
+        explained.hint = "Add --create to create the missing streams, or --table to create tables."
+        throw explained
+      }
     }
   }
 }

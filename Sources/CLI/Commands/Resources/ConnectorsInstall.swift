@@ -48,7 +48,7 @@ private enum ConnectorScript {
   /// Replaces this process with the Python script `name` of the directory `connectors`.
   static func run(_ name: String, _ arguments: [String]) throws(CommandError) {
     guard
-      let script = sourceDirectories.map({ "\($0)/\(name)" }).first(where: {
+      let script = sourceDirectories.map({ $0 + "/" + name }).first(where: {
         access($0, R_OK) == 0
       })
     else {
