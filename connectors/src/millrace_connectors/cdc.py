@@ -22,7 +22,7 @@ ROW_SKIPPED, KEY_CHANGED = "row_skipped", "key_changed"
 REFUSED = "refused"
 """The `snapshot` in the state of a stream that could not be added. Such a state only reports the reason."""
 UNREPAIRABLE_GAPS = {ROW_SKIPPED, KEY_CHANGED}
-REFRESH_STEPS = "set 'mirror' on the streams and call :reset"
+REFRESH_STEPS = "call :reset, after setting 'mirror' on streams that are not tables"
 
 
 def plain(kind: str, **more: str) -> dict[str, Any]:
@@ -91,6 +91,15 @@ class RowSender:
             self._output.record(table.name, data, table.schema, emitted_at)
             self._records += 1
             self._bytes += len(data)
+
+    def records(self, table: SourceTable, objects: list[bytes], emitted_at: int) -> None:
+        """Like `record` for each object, but with one write."""
+        if max(map(len, objects), default=0) > self._unchecked_bytes_max:
+            objects = [data for data in objects if self.admits(table, data)]
+        if objects:
+            self._output.records(table.name, objects, table.schema, emitted_at)
+            self._records += len(objects)
+            self._bytes += sum(map(len, objects))
 
     def gap(self, table: SourceTable, kind: str, message: str) -> None:
         """Reports that the records of `table` no longer add up to its rows. Only the first gap is sent as a TRACE."""

@@ -117,15 +117,21 @@ class Output:
 
         `emitted_at` is in milliseconds since 1970, now by default.
         """
+        body = data if isinstance(data, bytes) else data.encode() if isinstance(data, str) else encode(data)
+        self._file.write(b"%b%b}}\n" % (self._record_head(stream, namespace, emitted_at), body))
+
+    def records(self, stream: str, objects: list[bytes], namespace: str | None, emitted_at: int) -> None:
+        """Sends a RECORD for each JSON object, of which there must be at least one."""
+        head = self._record_head(stream, namespace, emitted_at)
+        self._file.write(b"%b%b}}\n" % (head, (b"}}\n" + head).join(objects)))
+
+    def _record_head(self, stream: str, namespace: str | None, emitted_at: int | None) -> bytes:
         prefix = self._prefixes.get((stream, namespace))
         if prefix is None:
             names = {"stream": stream} if namespace is None else {"stream": stream, "namespace": namespace}
             prefix = b'{"type":"RECORD","record":' + encode(names)[:-1] + b',"emitted_at":'
             self._prefixes[(stream, namespace)] = prefix
-        if emitted_at is None:
-            emitted_at = time.time_ns() // 1_000_000
-        body = data if isinstance(data, bytes) else data.encode() if isinstance(data, str) else encode(data)
-        self._file.write(b"%b%d,\"data\":%b}}\n" % (prefix, emitted_at, body))
+        return b'%b%d,"data":' % (prefix, time.time_ns() // 1_000_000 if emitted_at is None else emitted_at)
 
     def state(self, state: dict) -> None:
         """Sends a STATE at once: all records sent before it are covered by it."""

@@ -48,6 +48,10 @@ def connection_string(config: dict[str, Any]) -> str:
         # The OpenSSL in psycopg's binary package does not know where this system keeps its certificates.
         if path := ssl.get_default_verify_paths().cafile:
             os.environ.setdefault("SSL_CERT_FILE", path)
+        if pq.version() < 160000:  # this libpq would take "system" for the name of a file
+            if parameters["sslmode"] != "verify-full" or not path:
+                raise ConfigError("'sslrootcert=system' requires 'sslmode=verify-full' and the system's certificates")
+            parameters["sslrootcert"] = path
     return make_conninfo("", **parameters)
 
 

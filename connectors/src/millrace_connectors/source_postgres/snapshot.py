@@ -144,8 +144,7 @@ def copy_rows(connection, table: Table, stream: StreamProgress, progress: Progre
     last = None
     for block in blocks(connection, table, table.key, where, limit):
         objects = objects_in(block, len(table.key))
-        for data in objects:
-            progress.record(table, data[:-1] + ending, emitted_at)
+        progress.records(table, [data[:-1] + ending for data in objects], emitted_at)
         count += len(objects)
         size += sum(map(len, objects))
         last = block[-1]
