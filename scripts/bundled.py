@@ -8,7 +8,7 @@ import pathlib
 import re
 import tarfile
 
-from package import BINARY, CODEMIRROR, output
+from package import BINARY, CODEMIRROR, DEPLOY, output
 
 EMBEDDED_PACKAGES = ("libsqlite3-dev", CODEMIRROR)
 """The Debian packages whose code is compiled into the binary."""
@@ -70,7 +70,9 @@ def in_image(image: pathlib.Path) -> set[Library]:
 
 def table(deb: pathlib.Path, archive: pathlib.Path, image: pathlib.Path) -> str:
     """Returns tab-separated lines that name each library and the files that contain it."""
-    binary = in_binary()
+    pins = (DEPLOY / "libraries.txt").read_text(encoding="utf-8")
+    wheels: list[tuple[str, str]] = re.findall(r"^(\S+)==(\S+)", pins, re.M)
+    binary = in_binary() | {(name, version, "PyPI") for name, version in wheels}
     package = binary | in_deb(deb)
     contents = {"deb": package, "archive": binary | in_archive(archive), "image": package | in_image(image)}
     places = collections.defaultdict(list)

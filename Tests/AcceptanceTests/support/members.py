@@ -175,7 +175,11 @@ class Member:
         return now
 
     def pause(self):
-        return self.signal(signal.SIGSTOP)
+        """Returns once every thread has stopped. On a busy machine, they can run for a while after the signal."""
+        when = self.signal(signal.SIGSTOP)
+        if self.running:
+            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        return when
 
     def wake(self):
         return self.signal(signal.SIGCONT)
