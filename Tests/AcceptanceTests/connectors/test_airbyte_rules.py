@@ -101,7 +101,7 @@ def test_a_stream_gets_each_version_once_and_in_order(server, program, cursor):
             server.kill()
             server.start()
         server.act("c", "restart")
-        until(lambda: len(values(server)) >= len(history))
+        until(lambda history=history: len(values(server)) >= len(history))
     program.run(*map(record, history), state(0))
     for key in range(8):
         assert [one for one in values(server) if one["id"] == key] == [one for one in history if one["id"] == key]
@@ -117,6 +117,14 @@ def test_only_a_known_order_or_an_equal_record_leaves_a_record_out(server, progr
     program.connect()
     server.wait_for("c", "completed")
     assert sorted(map(json.dumps, values(server))) == sorted(map(json.dumps, first + second))
+
+
+def test_versions_with_equal_cursors_are_not_repeated(server, program):
+    versions = [{"id": 1, "updated": 5, "n": n} for n in range(2)]
+    program.plan(*map(record, versions), state(1), *map(record, versions), state(2))
+    program.connect()
+    server.wait_for("c", "completed")
+    assert values(server) == versions
 
 
 def test_a_reset_accepts_the_older_and_unchanged_rows_of_a_restored_source(server, program):
@@ -189,6 +197,7 @@ def test_a_nulled_field_is_a_problem(server, program):
 def test_an_export_has_a_cursor_that_always_increases(server, program):
     server.create("s")
     sent = [{"id": 1, "n": 1}, {"id": 1, "n": 2, "_millrace_cursor": 0}, {}]
+    server.append("s", None, {"Record-Key": "2"})
     server.append_lines("s", sent)
     settings = {"stream": "s", "mode": "append_dedup", "primary_key": [["id"]]}
 
@@ -214,13 +223,15 @@ def test_an_unsupported_mode_is_rejected(server, program):
     assert refused.status == 400 and "Use append or append_dedup" in refused.json["detail"]
     server.connect("c", "destination-warehouse", program.config, stream="s")
     assert server.request("PATCH", "/v1/connectors/c", {"mode": "overwrite"}).status == 400
+    assert server.request("PATCH", "/v1/connectors/c", {"mode": "append_dedup", "primary_key": [["id"]]}).status == 200
+    assert "cannot overwrite" in server.request("POST", "/v1/connectors/c:reset?replace=true").json["detail"]
 
 
 def test_a_source_creates_its_streams_and_tables_on_request(server, program, tmp_path):
     program.plan(record({"id": 1, "updated": 1}), state())
     cli = Cli(tmp_path, server)
     create = ("connectors", "create", "c", "--type", "source-api", "--config", json.dumps(program.config))
-    cli.run(*create, "--read", "rows=s", code=3)
+    assert "Add --create" in cli.run(*create, "--read", "rows=s", code=3).error
     settings = {"type": "source-missing", "streams": [{"name": "rows", "stream": "s"}]}
     assert server.request("PUT", "/v1/connectors/c?create=true", settings).status == 404
     assert server.get("/v1/streams/s").status == 404
@@ -243,6 +254,17 @@ def test_a_source_learns_of_durable_states_and_is_released_before_its_deletion(s
     until(lambda: len(program.calls("read")) == 2)
     assert server.request("DELETE", "/v1/connectors/c?force=true").status == 204
     assert len(program.calls("release")) == 2
+
+
+def test_a_rehearsal_releases_nothing(server, program):
+    program.plan(state())
+    program.connect("source-slot")
+    server.wait_for("c", "completed")
+    server.stop()
+    server.arguments.append("--rehearse")
+    server.start()
+    server.disconnect("c")
+    assert program.calls("release") == []
 
 
 @pytest.mark.parametrize("shards", [1, 3])

@@ -66,9 +66,12 @@ struct CopyRepair {
     for index in wanted.indices where wanted[index].syncMode != .fullRefresh {
       wanted[index].isMirrored = true
     }
+    let needsMirror = streams.contains { $0.table == nil }
     return (
-      "To read all rows again and delete those that have vanished, set \"mirror\":true for the "
-        + "source's streams and run \(command("reset")).", .refresh(source: connector.name, wanted)
+      "To read all rows again and delete those that have vanished, "
+        + (needsMirror ? "set \"mirror\":true for the source's streams and " : "")
+        + "run \(command("reset", needsMirror ? " --force" : "")).",
+      .refresh(source: connector.name, wanted)
     )
   }
 

@@ -7,7 +7,7 @@ struct RecordVersion {
   private enum Scale { case unordered, number, time }
 
   private var rank = 0.0
-  private let valueHash: UInt64
+  fileprivate let valueHash: UInt64
   private var scale = Scale.unordered
 
   /// Returns nil if the record has no cursor. Only numbers and ISO 8601 times have a known order. A guess about other
@@ -77,6 +77,15 @@ package final class RecentVersions {
 
   static func row(_ key: UnsafeRawBufferPointer, route: Int) -> UInt64 {
     KeyHash.xxh64(key, seed: UInt64(route))
+  }
+
+  /// Like `admit`, this keeps the row among the recent ones.
+  func isLatest(_ version: RecordVersion?, of row: UInt64) -> Bool {
+    guard let latest = current[row] ?? previous[row], version?.valueHash == latest.valueHash else {
+      return false
+    }
+    set(latest, of: row)
+    return true
   }
 
   /// Returns whether the record must be appended, in which case it becomes the latest version.

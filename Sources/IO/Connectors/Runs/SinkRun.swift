@@ -32,6 +32,8 @@ package final class SinkRun: ConnectorRun, ProcessClient {
   private let mode: SinkPlan.Mode
   /// The primary key, if the program would keep outdated rows when it differs from the key of a change stream.
   private var unverifiedKey: [JSONPointer]?
+  /// Whether the primary key is the column in which a value that is no object gets its record key.
+  private let isKeyedByRecordKey: Bool
   private let text: SinkEncoder
   /// Whether the run overwrites the table, in which case a partial run must never be reported as complete.
   package let isReplacing: Bool
@@ -92,7 +94,7 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     journal = opened.journal
     commit = opened.commit
     began = services.clock.now
-    mode = sink.mode
+    (mode, isKeyedByRecordKey) = (sink.mode, sink.primaryKey == [["key"]])
     if mode == .appendDedup, !keepsTables, !sink.hasHistoryKey {
       unverifiedKey = sink.primaryKey.map { JSONPointer(tokens: $0) }
     }
@@ -162,7 +164,9 @@ package final class SinkRun: ConnectorRun, ProcessClient {
         let erasureDeletes = batch.source.chunk.erasureDeletes
         for chunk in batch.output {
           chunk.forEachRecord(from: batch.source.range.lowerBound) { record in
-            if !erasureDeletes.contains(record.offset) { _ = position.columns?.add(record) }
+            if !erasureDeletes.contains(record.offset), !isUnsendable(record) {
+              _ = position.columns?.add(record)
+            }
             return true
           }
         }
@@ -351,11 +355,12 @@ package final class SinkRun: ConnectorRun, ProcessClient {
       chunk.forEachRecord(from: batch.source.range.lowerBound) { record in
         let isErasure = erasureDeletes.contains(record.offset)
         if isErasure, mode != .appendDedup || !keepsTables { return true }
+        if mode == .appendDedup, !keepsTables, record.isTombstone { noteUnsentDelete() }
+        if isUnsendable(record) { return true }
         if position.columns?.add(record) == true {
           firstMisfit = record.offset
           return false
         }
-        if mode == .appendDedup, !keepsTables, record.isTombstone { noteUnsentDelete() }
         if position.isChangeStream { verifyKey(of: record) }
         position.cursor? += 1
         text.write(
@@ -372,6 +377,11 @@ package final class SinkRun: ConnectorRun, ProcessClient {
     client.run(moved: count, bytes: buffer.readableBytes)
     process?.write(buffer)
     return (count, firstMisfit)
+  }
+
+  /// Whether the record is a delete that the destination would store as a row without a primary key.
+  private func isUnsendable(_ record: RecordView) -> Bool {
+    mode == .appendDedup && !keepsTables && !isKeyedByRecordKey && record.isTombstone
   }
 
   private func decide() {

@@ -150,8 +150,15 @@ struct SourceBatches {
         version: value.withUnsafeReadableBytes { RecordVersion($0, cursor: cursor) }
       )
     }
-    for place in RecordVersion.order(of: ranks) {
-      guard versions.admit(ranks[place].version, of: ranks[place].row) else {
+    let order = RecordVersion.order(of: ranks)
+    // Versions with equal cursors would otherwise replace each other again in every run.
+    var isUnchanged: [UInt64: Bool] = [:]
+    for (row, version) in order.map({ ranks[$0] }) {
+      isUnchanged[row] = versions.isLatest(version, of: row)
+    }
+    for place in order {
+      let (row, version) = ranks[place]
+      guard isUnchanged[row] != true, versions.admit(version, of: row) else {
         supersededRecords += 1
         continue
       }

@@ -295,10 +295,21 @@ extension Connectors {
   package func replaceRows(
     of connector: Connector, at runExecutor: RunExecutor, reply: @escaping Reply<Shown>
   ) {
-    edit(connector, ifRevision: nil, at: runExecutor, reply: reply) { settings in
-      settings.restarts += 1
-      settings.generation += 1
-      settings.replacesRows = true
+    let type = ConnectorSettings(connector.spec.settings)?.type ?? ""
+    specification(ofType: type, at: runExecutor) { [self] result in
+      let cannotOverwrite = (try? result.get())?.rejection(of: .overwrite) != nil
+      edit(connector, ifRevision: nil, at: runExecutor, reply: reply) {
+        settings throws(CatalogError) in
+        if cannotOverwrite, case .sink(let plan) = settings.work, plan.mode == .appendDedup {
+          throw .invalid(
+            field: "replace",
+            reason: "the type \(type) cannot overwrite its table. Empty the table yourself, reset "
+              + "the connector without replace, and dismiss its problem.")
+        }
+        settings.restarts += 1
+        settings.generation += 1
+        settings.replacesRows = true
+      }
     }
   }
 

@@ -7,8 +7,9 @@ extension Connectors {
   /// Stops a source that has the command `release`, and runs that command. Replies on any executor with the reason if
   /// something remains. The caller must then call `endRelease`, whether or not it has deleted the connector.
   package func release(_ connector: Connector, reply: @escaping @Sendable (String?) -> Void) {
-    // The source of a store that was taken over belongs to its successor.
-    guard connector.isSource, !services.engine.replacement.hasHappened,
+    // What the source has created belongs to the original of a rehearsal, and to the successor of a replaced store.
+    guard connector.isSource, !services.engine.settings.keepsExpiredData,
+      !services.engine.replacement.hasHappened,
       let settings = ConnectorSettings(connector.spec.settings), let type = types[settings.type]
     else { return reply(nil) }
     let executor = connector.journal.executor
