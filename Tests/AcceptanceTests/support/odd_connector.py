@@ -228,7 +228,10 @@ def blab(config, streams, states):
         say(log(f"connecting with {secret}"), log(json.dumps({"authorization": secret})))
         os.write(2, f"Traceback: cannot use {secret}\n".encode())
         say(f"a line that is no JSON, with {secret}\n".encode())
-    say(record(0), state(1), error(f"the token {config['token']} has expired", config.get("kind", "transient_error")))
+    kind = config.get("kind", "transient_error")
+    if kind != "config_error":  # a source that has stored a state is retried after any error
+        say(record(0), state(1))
+    say(error(f"the token {config['token']} has expired", kind))
     return 1
 
 
