@@ -49,6 +49,10 @@ import Wire
     ),
     ("SELECT id FROM orders WHERE _value LIKE '%SKU%' AND items GLOB '*y*'", "[1]"),
     (
+      "SELECT t LIKE '%b', t LIKE 'a', t LIKE 'a_b', t GLOB 'a*b', 'a' LIKE t, t LIKE t, "
+        + "char(97, 65533, 98) LIKE t FROM (SELECT char(97, 0, 98) AS t)", "[1,0,1,1,0,1,0]"
+    ),
+    (
       "SELECT n FROM numbers ORDER BY _offset",
       "[9223372036854775807] [18446744073709551615] [-18446744073709551615] [1e999] [0.1] [2.0] "
         + "[[1, 2.50]]"

@@ -73,3 +73,10 @@ def test_a_failed_refresh_cannot_be_skipped_and_succeeds_once_the_row_is_correct
     change(server, "accounts", [(3, {"id": 3})])
     assert server.request("POST", "/v1/views/v:resume").status == 200
     assert list(rows(server, "v").values()) == [{"middle": 2}]
+
+
+def test_a_long_chain_of_common_tables_is_rejected_with_the_limit(server):
+    chain = ", ".join(f"c{n + 1} AS (SELECT id FROM c{n} GROUP BY id)" for n in range(2000))
+    sql = f"WITH c0 AS (SELECT id FROM accounts), {chain} SELECT id FROM c2000"
+    response = server.request("PUT", "/v1/views/v", {"sql": sql, "tables": ["accounts"]}, timeout=150)
+    assert response.status == 422 and "more than 200" in response.json["detail"], response

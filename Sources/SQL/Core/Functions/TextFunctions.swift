@@ -26,32 +26,44 @@ enum TextFunctions {
       escape = only.value
     }
     try match(call) { pattern, text in
-      guard call.connection.isTicket else { return sqlite3_strlike(pattern, text, escape) }
-      let exact = TicketFunctions.glob(forLike: String(cString: pattern), escape: escape)
-      return sqlite3_strglob(exact, text)
+      guard call.connection.isTicket else {
+        return withCString(pattern) { sqlite3_strlike($0, text, escape) }
+      }
+      var exact = TicketFunctions.glob(forLike: pattern.string, escape: escape)
+      return exact.withUTF8 { withCString(RawBytes($0)) { sqlite3_strglob($0, text) } }
     }
   }
 
   private static func glob(_ call: FunctionCall) throws(SQLError) {
-    try match(call) { sqlite3_strglob($0, $1) }
+    try match(call) { pattern, text in withCString(pattern) { sqlite3_strglob($0, text) } }
   }
 
   @inline(always)
   private static func match(
-    _ call: FunctionCall, _ compare: (UnsafePointer<CChar>, UnsafePointer<CChar>) -> Int32
+    _ call: FunctionCall, _ compare: (_ pattern: RawBytes, _ text: UnsafePointer<CChar>) -> Int32
   ) throws(SQLError) {
     guard let pattern = call.text(0), let text = call.text(1) else { return }
     guard pattern.count <= patternBytesMax else {
       throw SQLError(
         .failed, "The pattern has \(pattern.count) bytes. The limit is \(patternBytesMax).")
     }
-    let size = pattern.count + text.count + 2
-    withUnsafeTemporaryAllocation(byteCount: size, alignment: 1) { both in
-      both.copyMemory(from: pattern)
-      UnsafeMutableRawBufferPointer(rebasing: both[(pattern.count + 1)...]).copyMemory(from: text)
-      (both[pattern.count], both[size - 1]) = (0, 0)
-      let start = both.baseAddress.unsafelyUnwrapped.assumingMemoryBound(to: CChar.self)
-      call.finish(.integer(compare(start, start + pattern.count + 1) == 0 ? 1 : 0))
+    call.finish(.integer(withCString(text) { compare(pattern, $0) } == 0 ? 1 : 0))
+  }
+
+  /// SQLite's matchers end at NUL, so it becomes the code point after Unicode's last, which is one character to them.
+  @inline(always)
+  private static func withCString(_ text: RawBytes, _ body: (UnsafePointer<CChar>) -> Int32)
+    -> Int32
+  {
+    if let base = text.baseAddress, memchr(base, 0, text.count) != nil {
+      let parts = text.split(separator: 0, omittingEmptySubsequences: false)
+      return body(
+        parts.joined(separator: [0xf4, 0x90, 0x80, 0x80]).map(CChar.init(bitPattern:)) + [0])
+    }
+    return withUnsafeTemporaryAllocation(byteCount: text.count + 1, alignment: 1) { copy in
+      copy.copyMemory(from: text)
+      copy[text.count] = 0
+      return body(copy.baseAddress.unsafelyUnwrapped.assumingMemoryBound(to: CChar.self))
     }
   }
 

@@ -74,6 +74,10 @@ final class StagePlanner {
       at: text.token(atRewrittenOffset: offset))
   }
 
+  private var sizeRefusal: SQLError {
+    refusal("more than \(Self.itemsMax) tables and subqueries", at: 0)
+  }
+
   // MARK: Queries
 
   /// - Parameters:
@@ -88,6 +92,8 @@ final class StagePlanner {
       throw refusal("a recursive query", at: query.range.lowerBound)
     }
     defer { openQueries.remove(ObjectIdentifier(query)) }
+    // A chain of common table expressions would overflow the stack before its items are counted.
+    guard openQueries.count <= Self.itemsMax else { throw sizeRefusal }
     var limit = try self.limit(of: query)
     if ignoresOrder { limit = nil }
     if let rowsMax { limit = min(limit ?? .max, rowsMax) }
@@ -231,9 +237,7 @@ final class StagePlanner {
 
   func newItem(_ relation: Relation?) throws(SQLError) -> Block.Item {
     counts.items += 1
-    guard counts.items <= Self.itemsMax else {
-      throw refusal("more than \(Self.itemsMax) tables and subqueries", at: 0)
-    }
+    guard counts.items <= Self.itemsMax else { throw sizeRefusal }
     return Block.Item(alias: "\(StageText.aliasPrefix)\(counts.items)", relation: relation)
   }
 
