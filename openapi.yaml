@@ -6986,7 +6986,8 @@ components:
             - `inbox`: `inbox_rejecting` (5 consecutive requests were rejected, which ends with the next accepted event; or one
               correctly signed event was rejected, which ends after a day or when the node accepts the same body) and
               `inbox_stream_unusable` (its stream is deleted, expired, closed or a view).
-            - `connector`: `connector_failed`, `connector_retrying`, `connector_lagging`, `filter_matches_nothing`, `token_revoked`,
+            - `connector`: `connector_failed`, `connector_retrying`, `connector_blocked`, `connector_lagging`,
+              `filter_matches_nothing`, `token_revoked`,
               `copy_differs`, `records_missed` and `records_dropped`. The last three stay listed until `:reset` or `:dismiss`.
             - `node`: `disk_full`, `disk_filling`, `data_corrupt`, `checkpoints_failing`, `storage_warning`,
               `clock_step`, `jwt_keys_stale`, `node_not_ready`, `node_down`, `node_unreachable`, `pool_missing`,

@@ -123,7 +123,7 @@ private struct SubscriptionSurvey: Sendable {
       stats.begin(subscription.spec.startPlaces)
     }
     let blockedBy = owner.flatMap { SubscriptionInspector(owner: $0).blocker }
-    let filterFailure = owner?.active?.filter.retry.reason
+    let filterFailure = owner?.active?.filter.failure
     guard let snapshot = stats.snapshot,
       blockedBy != nil || filterFailure != nil || isCurrent(snapshot, owner, view),
       let backlog = engine.backlog(of: subscription, in: stream, view, readsLeft: &work.readsLeft)

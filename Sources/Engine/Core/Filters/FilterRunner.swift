@@ -10,16 +10,19 @@ package final class FilterRunner {
   private static let bytesMax = 1 << 20
   private static let unlimitedRecords = 1 << 20
 
-  private let evaluator: (any FilterEvaluator)?
+  private let engine: Engine
   private let executor: any Executor
+  private let guardedStream: Stream?
   /// Shrinks after a failure and grows again with each success, so that a run of slow records is not bisected again
   /// for each of them.
   private var recordsMax = unlimitedRecords
 
-  package init(_ engine: Engine, on executor: any Executor) {
-    evaluator = engine.settings.filters
-    self.executor = executor
+  /// - Parameter stream: If set, evaluations stop at a record that lacks one of its `FormerColumns` which they read.
+  package init(_ engine: Engine, on executor: any Executor, guarding stream: Stream? = nil) {
+    (self.engine, self.executor, guardedStream) = (engine, executor, stream)
   }
+
+  private var evaluator: (any FilterEvaluator)? { engine.settings.filters }
 
   /// Calls `FilterEvaluator.findEqualities`, and replies later on the executor.
   package func findEqualities(
@@ -38,7 +41,12 @@ package final class FilterRunner {
     _ spec: FilterSpec, chunk: FrameChunk, range: Range<Offset>, shard: Int,
     reply: @escaping Reply
   ) {
-    evaluate(spec, chunk, range, shard, hasFailedAlone: false, Confined(reply, to: executor))
+    let guarded: Reply = { [self] outcome in
+      guard let guardedStream else { return reply(outcome) }
+      let former = FormerColumns(of: guardedStream, in: engine)
+      reply(outcome.flatMap { former.limit($0, of: chunk, from: range.lowerBound) })
+    }
+    evaluate(spec, chunk, range, shard, hasFailedAlone: false, Confined(guarded, to: executor))
   }
 
   private func evaluate(

@@ -55,6 +55,7 @@ final class FilterIndex {
 
   private let identity: Identity
   private let engine: Engine
+  private let stream: Stream
   private let shard: Shard
   private let executor: any Executor
   private let saveInterval: Duration
@@ -74,7 +75,7 @@ final class FilterIndex {
   private var cacheTimer: ScheduledJob?
 
   private init(_ identity: Identity, _ shard: Shard, _ session: DispatchSession) {
-    (self.identity, self.shard) = (identity, shard)
+    (self.identity, self.shard, stream) = (identity, shard, session.stream)
     (engine, executor) = (session.engine, session.owner.executor)
     // After a crash, trimmed records beyond the journaled position would be reported as missed.
     saveInterval = min(
@@ -227,8 +228,8 @@ final class FilterIndex {
         let (index, block) = state.value
         guard case .following = index.tail else { return }
         guard case .frames(let chunk) = outcome else { return index.detach() }
-        chunk.forEachOffset(from: next) { offset, _, record in
-          block.add(index.key(of: record), at: offset)
+        index.forEachKey(in: chunk, from: next) { key, offset in
+          block.add(key, at: offset)
           return offset + 1 < end
         }
         if erasureGeneration == index.shard.erasureGeneration { index.keep(chunk) }
@@ -237,9 +238,15 @@ final class FilterIndex {
     }
   }
 
-  private func key(of record: RecordView?) -> IndexKey? {
-    guard let record else { return nil }
-    return identity.fields.key(of: record, types: &seenTypes)
+  /// If a compared column is gone, every record is a candidate, so that the members' filters stop at it.
+  private func forEachKey(
+    in chunk: FrameChunk, from start: Offset, _ body: (IndexKey?, Offset) -> Bool
+  ) {
+    let isGone = identity.fields.contains(where: FormerColumns(of: stream, in: engine).contains)
+    chunk.forEachOffset(from: start) { offset, _, record in
+      guard let record else { return body(nil, offset) }
+      return body(isGone ? .unknown : identity.fields.key(of: record, types: &seenTypes), offset)
+    }
   }
 
   // MARK: The live tail
@@ -274,8 +281,7 @@ final class FilterIndex {
     guard case .following = tail else { return }
     guard case .records(let chunk) = event, chunk.start == liveEnd else { return detach() }
     var keys: Set<IndexKey> = []
-    chunk.forEachOffset(from: chunk.start) { offset, _, record in
-      let key = key(of: record)
+    forEachKey(in: chunk, from: chunk.start) { key, offset in
       block(at: offset).add(key, at: offset)
       if let key, membersByKey[key] != nil { keys.insert(key) }
       return true

@@ -101,7 +101,7 @@ final class RecordFetcher {
   var isBehind: Bool { session.stream.shards.contains { isBehind($0) } }
 
   private func isBehind(_ shard: Shard) -> Bool {
-    !delayGate.isHolding(CursorID(shard))
+    !delayGate.isHolding(CursorID(shard)) && filter.obstacle(of: CursorID(shard)) == nil
       && session.dispatcher.fetchWindow(CursorID(shard)).map { $0.offset < shard.tail } ?? false
   }
 
@@ -194,9 +194,9 @@ final class RecordFetcher {
   }
 
   private func fetch(_ cursor: CursorID, _ shard: Shard, end: Offset?, _ now: Instants) {
-    guard !self[cursor].isBusy, let offset = session.dispatcher.fetchWindow(cursor)?.offset else {
-      return
-    }
+    guard !self[cursor].isBusy, let offset = session.dispatcher.fetchWindow(cursor)?.offset,
+      filter.obstacle(of: cursor) == nil
+    else { return }
     if let delay = owner.subscription.spec.delay,
       delayGate.holds(cursor, at: offset, delay: delay, now: time(for: delay))
     {
@@ -376,7 +376,7 @@ final class RecordFetcher {
     evictSettledChunks(of: shard)
     self[cursor].isBusy = true
     reads += 1
-    filter.evaluate(spec, chunk, offsets, shard: shard.index) { [self] evaluation in
+    filter.evaluate(spec, chunk, offsets, shard: shard.index, for: cursor) { [self] evaluation in
       guard session.isOpen else { return }
       self[cursor].isBusy = false
       reads -= 1

@@ -49,7 +49,9 @@ package final class SubscriptionFilter {
   private static let admittedFailuresMax = 1000
 
   /// The retry state after an evaluation failed for a reason other than a record.
-  package private(set) var retry = RetryState()
+  private(set) var retry = RetryState()
+  /// The records that lack a former column which the filter reads. Earlier records and other cursors are not affected.
+  private var obstacles: [CursorID: (offset: Offset, columns: FormerColumns, message: String)] = [:]
 
   private let session: DispatchSession
   private let owner: SubscriptionOwner
@@ -58,7 +60,7 @@ package final class SubscriptionFilter {
   init(_ session: DispatchSession) {
     self.session = session
     owner = session.owner
-    runner = FilterRunner(session.engine, on: owner.executor)
+    runner = FilterRunner(session.engine, on: owner.executor, guarding: session.stream)
   }
 
   var spec: FilterSpec? { owner.subscription.spec.filter }
@@ -66,7 +68,21 @@ package final class SubscriptionFilter {
   func tick(_ now: Duration) { retry.tick(now) }
 
   /// Forgets the failures of the previous filter.
-  func specChanged() { retry = RetryState() }
+  func specChanged() { (retry, obstacles) = (RetryState(), [:]) }
+
+  /// The reason why some records cannot be evaluated, for the status API.
+  package var failure: String? { retry.reason ?? obstacles.keys.compactMap(obstacle).min() }
+
+  /// Returns the reason why the cursor must wait until the filter or the stream's columns change.
+  func obstacle(of cursor: CursorID) -> String? {
+    guard let known = obstacles[cursor],
+      session.dispatcher.fetchWindow(cursor)?.offset == known.offset,
+      known.columns == formerColumns
+    else { return nil }
+    return known.message
+  }
+
+  private var formerColumns: FormerColumns { FormerColumns(of: session.stream, in: session.engine) }
 
   /// Returns the cached result of the current filter that includes the record at `offset`.
   func evaluation(_ shard: Int, at offset: Offset) -> Evaluation? {
@@ -77,9 +93,10 @@ package final class SubscriptionFilter {
 
   /// Evaluates the first records of `range` and caches the result. Calls `then` later, with nil if the evaluation
   /// failed, the filter has changed, a key was erased or the session was closed.
+  /// - Parameter cursor: Set if these are the next records of that cursor.
   func evaluate(
     _ spec: FilterSpec, _ chunk: FrameChunk, _ range: Range<Offset>, shard: Int,
-    then: @escaping (Evaluation?) -> Void
+    for cursor: CursorID? = nil, then: @escaping (Evaluation?) -> Void
   ) {
     let erasureGeneration = session.cache.erasureGeneration
     runner.evaluate(spec, chunk: chunk, range: range, shard: shard) { [self] outcome in
@@ -93,8 +110,10 @@ package final class SubscriptionFilter {
         session.cache.put(chunk, shard, evaluation: evaluation)
         then(evaluation)
       case .failure(let error):
-        // The evaluations of several shards fail together, which counts as one failure.
-        if !retry.isBackingOff {
+        if error.kind == .invalid, let cursor {
+          obstacles[cursor] = (range.lowerBound, formerColumns, error.message)
+        } else if !retry.isBackingOff {
+          // The evaluations of several shards fail together, which counts as one failure.
           retry.fail(error.message, now: owner.services.time.monotonic, owner.tuning)
         }
         then(nil)

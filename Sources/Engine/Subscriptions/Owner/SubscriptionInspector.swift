@@ -32,7 +32,7 @@ package struct SubscriptionInspector {
       counts: owner.stats.counts(summary, history),
       gaps: history.gaps.map { .init(shard: $0.shardIndex, offsets: $0.offsets) },
       blockedBy: blocker(of: active, summary), replays: session.replayStatus,
-      filterFailure: active.filter.retry.reason,
+      filterFailure: active.filter.failure,
       filterWarnings: owner.stats.filterDiagnostics.warnings, isFinished: active.isFinished)
   }
 

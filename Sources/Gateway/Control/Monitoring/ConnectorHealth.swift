@@ -67,9 +67,14 @@ extension HealthProblem {
         nextStep: "Correct it with \(repair.command("change")).",
         quoting: ("The filter has selected no usable record. \(sentence($0))", mayQuote(connector)))
     }
+    let blocked = view.filterObstacle.map {
+      HealthProblem(
+        kind: .connectorBlocked, severity: .critical, resource: resource, since: now, message: $0,
+        nextStep: "Change `where` or `select` with \(repair.command("change")).")
+    }
     return [
       HealthProblem(view, repair, now: now), differs, missed, dropped, unmatched,
-      view.isStalled ? lagging : nil,
+      blocked ?? (view.isStalled ? lagging : nil),
       revocation(of: connector.spec.configurers, resource, .connector, now: now),
     ].compactMap { $0 }
   }

@@ -25,6 +25,7 @@ struct HealthProblem: Sendable {
     case inboxStreamUnusable = "inbox_stream_unusable"
     case connectorFailed = "connector_failed"
     case connectorRetrying = "connector_retrying"
+    case connectorBlocked = "connector_blocked"
     case connectorLagging = "connector_lagging"
     case copyDiffers = "copy_differs"
     case diskFull = "disk_full"

@@ -111,8 +111,8 @@ struct SubscriptionHealth: Sendable {
         .subscriptionBlocked, .critical, since: now,
         "Delivery is blocked, because the SQL filter cannot be evaluated. "
           + HealthProblem.sentence(failure),
-        next: "Check the server's log for failing SQL workers. The server retries the filter, and "
-          + "delivery then resumes automatically.")
+        next: "If the filter is at fault, run \(command("change", " --where CONDITION")). "
+          + "Otherwise check the server's log for failing SQL workers. Delivery then resumes.")
     }
     if let block = summary.blockedBy {
       let detail = SubscriptionStatusDocument.block(block)["detail"]?.asString ?? ""

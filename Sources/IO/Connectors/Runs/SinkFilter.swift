@@ -36,10 +36,13 @@ package final class SinkFilter {
   /// Whether the destination knows the primary key of each record key.
   private let deletesByRecordKey: Bool
   private let runner: FilterRunner
+  /// The reason why the filter must be changed before it can evaluate the next record.
+  private(set) var obstacle: String?
 
   /// Returns nil if the plan has no filter.
   package init?(
-    _ plan: SinkPlan, removal: Removal, sendsDeletes: Bool, deletesByRecordKey: Bool,
+    _ plan: SinkPlan, of stream: Stream, removal: Removal, sendsDeletes: Bool,
+    deletesByRecordKey: Bool,
     _ services: RunServices
   ) {
     guard let spec = plan.filter else { return nil }
@@ -48,7 +51,7 @@ package final class SinkFilter {
       plan.mode == .appendDedup
       ? plan.primaryKey.compactMap(\.first).map { ($0, JSONPointer(tokens: [$0])) } : []
     self.deletesByRecordKey = deletesByRecordKey
-    runner = FilterRunner(services.engine, on: services.executor)
+    runner = FilterRunner(services.engine, on: services.executor, guarding: stream)
   }
 
   /// Replies with a batch for a prefix of the records. After an error, the caller must try them again.
@@ -56,6 +59,7 @@ package final class SinkFilter {
     let (chunk, start) = (records.chunk, records.range.lowerBound)
     runner.evaluate(spec, chunk: chunk, range: records.range, shard: records.shard) {
       [self] outcome in
+      obstacle = outcome.failure.flatMap { $0.kind == .invalid ? $0.message : nil }
       // The primary key refers to the selected values, also for the records that do not match.
       guard case .success(let result) = outcome, !key.isEmpty, sendsDeletes, !deletesByRecordKey,
         spec.condition != nil,

@@ -52,6 +52,7 @@ package final class SinkInput {
     (self.snapshot, self.filter, self.services) = (snapshot, filter, services)
   }
 
+  var filterObstacle: String? { filter?.obstacle }
   var hasUnreadRows: Bool { snapshot?.hasMore == true || snapshot?.page?.range.isEmpty == false }
 
   /// Returns an independent input at the same position.

@@ -114,6 +114,8 @@ package final class SinkRun: ConnectorRun, ProcessClient {
       newestMilliseconds: newestMilliseconds)
   }
 
+  package var filterObstacle: String? { input.filterObstacle }
+
   /// Whether records have waited for a minute without any confirmation, beyond the time that a batch takes.
   package var isStalled: Bool {
     let limit = Duration.seconds(60) + (pace.runsInBatches ? SinkPace.batchTime : .zero)

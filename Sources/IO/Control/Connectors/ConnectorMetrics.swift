@@ -47,6 +47,8 @@ package struct ConnectorView: Sendable {
   package var isStalled = false
   /// The likely reason why a sink's filter has matched no record.
   package var filterWarning: String?
+  /// The reason why a sink waits until its filter is changed.
+  package var filterObstacle: String?
   /// Whether a sink's stream is written by a source that sends every row again after a reset.
   package var sourceResendsRows = false
 }

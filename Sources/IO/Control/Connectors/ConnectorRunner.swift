@@ -477,6 +477,7 @@ final class ConnectorRunner {
       isAtClosedEnd: (run as? SinkRun)?.isAtClosedEnd ?? false, sinkPosition: sinkPosition,
       filterError: filterError, differences: differences,
       isStalled: run?.isStalled ?? false, filterWarning: filterWarning,
+      filterObstacle: (run as? SinkRun)?.filterObstacle,
       sourceResendsRows: sourceResendsRows)
   }
 

@@ -173,7 +173,7 @@ struct SinkStart {
     guard let start = position.stream else { preconditionFailure("the position has no offsets") }
     let removesAll = stream.view != nil || position.removesUnmatched && keepsTables
     let filter = SinkFilter(
-      plan, removal: plan.keepsUnmatched ? .none : removesAll ? .all : .changeRecords,
+      plan, of: stream, removal: plan.keepsUnmatched ? .none : removesAll ? .all : .changeRecords,
       sendsDeletes: keepsTables, deletesByRecordKey: isTable && position.removesUnmatched, services)
     let snapshot = position.snapshotAt.map {
       [view = stream.rows, executor = services.executor] time in
