@@ -348,7 +348,9 @@ extension Configuration {
     // A body normally becomes one frame, which can be twice as large if keys are copied out of the values.
     let mebibytes = (2 * bodyBytesMax + (1 << 20) - 1) >> 20
     store.walFileBytes = max(store.walFileBytes, mebibytes << 20)
-    store.reserveBytes = store.walFileBytes * store.walFilesPerLane
+    // Larger files are fewer, so that the log and its reserve keep their size.
+    store.walFilesPerLane = max(4, store.reserveBytes / store.walFileBytes)
+    store.reserveBytes = max(store.reserveBytes, store.walFileBytes * store.walFilesPerLane)
     // docs/retention.md promises one minute, which leaves time for a checkpoint and for the writes.
     store.erasureDelay = .seconds(15)
     store.sleep = { _ = usleep(UInt32($0.nanoseconds / 1000)) }

@@ -21,7 +21,7 @@ STREAMS = 10
 RESTARTS = 5 if GIGABYTES > 5 else 2
 VALUE = json.dumps({"pad": "r" * 1013}).encode() + b"\n"
 BATCH = VALUE * 3800
-LOG_FILE_BYTES = 32 << 20
+LOG_FILE_BYTES = 50 << 20  # twice the default of body-bytes-max
 HEADERS = {"Content-Type": "application/x-ndjson"}
 
 
@@ -66,7 +66,7 @@ def test_a_start_reads_the_log_and_not_what_is_stored(fresh):
     """Once all is in segments, of the log count the file that was written last and those that are made ready."""
     server = fresh("--loops", "1")
     server.start()
-    batches = 26
+    batches = 42
     for number in range(STREAMS):
         server.create(f"s{number}", {"retention": {"age": None}})
     with contextlib.closing(server.connection()) as connection:

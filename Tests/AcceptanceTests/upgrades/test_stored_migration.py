@@ -168,6 +168,8 @@ def test_a_cluster_opens_after_kills_during_its_migration(tmp_path, shims):
 def on_small_disk(small_disk, tmp_path, shims):
     with stored_0_2.opened("e756a676-killed", small_disk, shims) as store:
         store.server.log = tmp_path / "server.log"  # The log must stay writable when the disk is full.
+        # With another limit, the server would replace the sample's log files, which frees space.
+        store.server.arguments += ["--body-bytes-max", "16MiB"]
         yield store
 
 
