@@ -243,10 +243,13 @@ package final class Queries: Sendable {
     reply: @escaping @Sendable (QuerySummary?) -> Void
   ) {
     guard case .node(let node) = engine.home(of: query.journal) else {
-      return placement.withRunner(of: query) { [placement] _ in
+      let report: @Sendable () -> Void = { [placement] in
         let summary = placement.summary(of: query, withPosition: true)
         executor.execute { reply(summary) }
       }
+      // The status of another revision can precede a reset, which is queued on the runner's executor.
+      let isCurrent = placement.status(of: query)?.revision == query.revision
+      return isCurrent ? report() : placement.withRunner(of: query) { _ in report() }
     }
     let call = SummaryCall(incarnations: [query.incarnation], preloads: false, wantsPositions: true)
     engine.callQueries(on: node, call.encoded, within: .seconds(2), on: executor) { result in

@@ -70,6 +70,7 @@ package final class QueryRunner {
   /// Replaces the current run.
   func start(withSmallSteps: Bool = false) {
     endRun()
+    status.revision = query.revision
     guard let settings = StoredSettings(of: query) else {
       return ended(.unreadableSettings)
     }
@@ -117,6 +118,7 @@ package final class QueryRunner {
         if let run { skip = run.skip }
         return start()
       }
+      status.revision = now.revision
       run?.setStepping(isStepping)
       return changed()
     }

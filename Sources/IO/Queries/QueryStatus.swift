@@ -46,6 +46,8 @@ package struct QueryStatus: Sendable {
   package var remedy: QueryRemedy?
   /// Whether the query has arrived on this node, and has neither loaded its state nor run into a lasting error.
   var isLoading = true
+  /// The revision of the query that the runner has applied.
+  var revision: Revision?
   /// Nil until the journal has been read.
   var position: InputPosition?
   /// The planner as of the last commit on this node.

@@ -211,7 +211,8 @@ extension ContinuousQuery {
 
   /// The stream of each current input, or nil for a lookup table, whose changes produce no results.
   package var drivingInputs: [ConnectorSpec.Use?] {
-    let joins = (spec.settings["join"]?.asObject ?? [:]).map { $1["latest"] == true }
+    guard let join = spec.settings["join"]?.asObject else { return currentInputs.map { $0.stream } }
+    let joins = join.map { $1["latest"] == true }
     let isLookup = Array(repeating: false, count: max(0, currentInputs.count - joins.count)) + joins
     return zip(currentInputs, isLookup).map { $1 ? nil : $0.stream }
   }

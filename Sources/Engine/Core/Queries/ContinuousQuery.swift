@@ -150,6 +150,12 @@ extension Engine {
       .compactMap { $0 as? ContinuousQuery }
   }
 
+  /// The queries whose `into` is the stream.
+  package func queries(writing stream: Stream) -> [ContinuousQuery] {
+    catalog.users(of: stream, .query).compactMap { $0 as? ContinuousQuery }
+      .filter { $0.spec.into == stream.use }
+  }
+
   /// Returns the stream that receives the results: a query's `into`, or the stream of a view or table. Nil if it
   /// was deleted.
   package func output(of query: ContinuousQuery) -> Stream? {

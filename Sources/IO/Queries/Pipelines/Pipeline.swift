@@ -12,7 +12,7 @@ package struct Pipeline {
 
   private func writers(of use: ConnectorSpec.Use) -> [ContinuousQuery] {
     guard let stream = engine.stream(of: use) else { return [] }
-    return stream.view.map { [$0] } ?? engine.queries(using: stream).filter { $0.spec.into == use }
+    return stream.view.map { [$0] } ?? engine.queries(writing: stream)
   }
 
   /// The queries and views whose results reach `streams`, each after those that feed it.
