@@ -46,11 +46,12 @@ def test_a_full_disk_stops_appends_and_nothing_else(small_disk):
         otlp = server.append("s", {"resourceLogs": [{"n": 1}]}, query="?split=/resourceLogs")
         assert (otlp.status, otlp.json["applied"]) == (503, "no") and "space" in otlp.json["detail"]
         check(server, acknowledged)
-        middle = acknowledged[len(acknowledged) // 2]
-        trimmed = server.request("POST", "/v1/streams/s/shards/0:trim", {"before": str(middle)})
+        # A trim frees only whole segments, so half of the records may not make room for the reserve and the log.
+        kept = acknowledged[len(acknowledged) * 3 // 4]
+        trimmed = server.request("POST", "/v1/streams/s/shards/0:trim", {"before": str(kept)})
         assert trimmed.status == 200, trimmed
         assert server.read("s", 0, from_="0").status == 410
-        check(server, acknowledged, middle)
+        check(server, acknowledged, kept)
 
         # Space comes free: it goes on by itself.
         heavy.unlink()
@@ -58,7 +59,7 @@ def test_a_full_disk_stops_appends_and_nothing_else(small_disk):
         answer = append(server, len(acknowledged))
         assert answer.status == 200, answer
         acknowledged.append(int(answer.json["ranges"][0]["start"]))
-        check(server, acknowledged, middle)
+        check(server, acknowledged, kept)
     finally:
         server.close()
 
