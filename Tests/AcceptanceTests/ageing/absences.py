@@ -54,8 +54,6 @@ class AbsentReaders(Workload):
             reader.input.needed = reader.needed() if reader.is_away else set()
             if reader.input.needed:
                 reader.input.read()
-                if len(self.deployment.nodes) > 1:
-                    reader.input.note_hold()
             if self.turns[reader] < self.clock.now:
                 self._turn(reader)
 

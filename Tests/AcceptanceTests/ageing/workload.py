@@ -43,8 +43,6 @@ class RetainedStream:
         self._times: dict[int, float] = {}
         self.needed: set[int] = set()
         """The IDs that a reader has not processed, which a default age must keep."""
-        self.longest_hold_seconds = 0.0
-        """In a cluster, the highest age that a record has reached while a reader needed it."""
 
     @classmethod
     def create(cls, deployment: Deployment, name: str, days: int | None = None, **settings: Any) -> Self:
@@ -75,12 +73,7 @@ class RetainedStream:
 
     def overdue(self) -> set[int]:
         """Retention deletes whole ranges of records, and keeps a record at most an eighth longer than the limit."""
-        range_seconds = max((self.days or 0) * DAY, self.longest_hold_seconds) / 8
-        return {value["id"] for value in self.read()} - self.younger_than(range_seconds + HOUR)
-
-    def note_hold(self) -> None:
-        """A node that opens a shard sizes its ranges by the oldest record, because it does not know the limit yet."""
-        self.longest_hold_seconds = max(self.longest_hold_seconds, self.clock.now - self._times[min(self.needed)])
+        return {value["id"] for value in self.read()} - self.younger_than((self.days or 0) * DAY / 8 + HOUR)
 
     def check(self) -> None:
         until(self.overdue, f"retention to delete the expired records of {self.name}", accept=lambda ids: not ids,
