@@ -108,7 +108,10 @@ package final class Engine: Sendable {
   package func owner(of shard: Shard) -> ShardOwner {
     let local = shard.local.value
     if let owner = local.owner { return owner }
-    let owner = ShardOwner(shard, services)
+    let owner = ShardOwner(shard, services) { [weak self] in
+      shard.streamName.flatMap { self?.stream(named: $0) }?.spec.retention
+        .share(of: shard.shardCount)
+    }
     if shard.isRemoved {
       // Storing this owner would create a permanent reference cycle.
       owner.end(.gone)

@@ -126,10 +126,3 @@ package struct RetentionSweeper: Sendable {
     return (all, chosen ?? all)
   }
 }
-
-extension Retention {
-  /// Returns the retention of one shard, which gets an equal share of the size limit.
-  func share(of shardCount: Int) -> Retention {
-    Retention(age: age, bytes: bytes.map { $0 / shardCount })
-  }
-}

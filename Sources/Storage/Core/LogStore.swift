@@ -149,6 +149,13 @@ public protocol LogClient: AnyObject {
   func log(_ shard: ShardID, undecided error: LogError)
   /// Reports a durable trim. `bytes` is the remaining size of the shard.
   func log(_ shard: ShardID, trimmed earliest: Offset, bytes: Int)
+  /// The shard's share of its stream's retention. From `open` until the first call to `expired`, the store uses it to
+  /// size the units in which records expire.
+  var retention: Retention { get }
+}
+
+extension LogClient {
+  public var retention: Retention { Retention(age: nil, bytes: nil) }
 }
 
 /// The offset range and size of a shard.
@@ -217,6 +224,11 @@ public struct Retention: Sendable, Equatable {
   public init(age: Duration?, bytes: Int?) {
     self.age = age
     self.bytes = bytes
+  }
+
+  /// Returns the limits of one shard, which gets an equal part of the stream's size limit.
+  package func share(of shardCount: Int) -> Retention {
+    Retention(age: age, bytes: bytes.map { $0 / shardCount })
   }
 }
 

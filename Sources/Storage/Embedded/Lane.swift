@@ -112,6 +112,7 @@ package final class Lane {
       former.log(id, undecided: .fenced(by: epoch))
     }
     shard.client = client
+    shard.retention = client.retention
     reader.loadRecovery(of: shard, reply)
   }
 

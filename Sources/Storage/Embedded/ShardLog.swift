@@ -79,7 +79,7 @@ package final class ShardLog {
   var isRemoved = false
   /// Whether the checkpoint store has deduplication metadata for this shard.
   package var hasStoredStamps: Bool
-  /// The policy from the last call to `expired`, which determines the segment limits.
+  /// The policy of the shard's owner, which determines the segment limits.
   var retention = Retention(age: nil, bytes: nil)
   /// How long the records of a tiered shard stay in its segments.
   var evictionMilliseconds: Int64?

@@ -25,8 +25,8 @@ package struct LogIndex: Equatable, Sendable {
 
   private(set) var entries: [Entry] = []
   private(set) var stride = strideMin
-  /// The policy from the last call to `expired`, which can make ranges smaller.
-  private var retention = Retention(age: nil, bytes: nil)
+  /// The policy of the shard's owner, which can make ranges smaller. It is not stored.
+  var retention = Retention(age: nil, bytes: nil)
 
   package init() {}
 
@@ -57,8 +57,8 @@ package struct LogIndex: Equatable, Sendable {
 
   /// The longest time that one range may cover, which is how long its first record can outlive the age limit.
   ///
-  /// The limit is unknown while a new owner replays the log, and until its first call to `expired`. The age of the
-  /// oldest range replaces it, so a log without a limit gets about 100 such ranges in a year.
+  /// The age of the oldest range bounds it too, because a limit can be set later. A log without a limit gets about 100
+  /// such ranges in a year.
   private func spanMax(at now: Timestamp) -> Duration {
     let oldest = entries.count > 1 ? entries[1].timeBefore : now
     let milliseconds = (now.milliseconds &- oldest.milliseconds).magnitude

@@ -101,16 +101,17 @@ final class ReplicatedShard {
       }
     }
     if writer == nil { locator = loop.locator(of: id) } else { locator.discardAddresses() }
-    let core = makeTakeover(epoch)
+    let core = makeTakeover(epoch, for: client)
     takeover = Takeover(core: core, client: client, start: loop.time.monotonic, reply: reply)
     issueUnlessRelocated(core.start)
     checkInvariants()
   }
 
-  private func makeTakeover(_ epoch: Epoch) -> ShardTakeover {
+  private func makeTakeover(_ epoch: Epoch, for client: any LogClient) -> ShardTakeover {
     var core = ShardTakeover(
       id, epoch: epoch, names: names, known: writer?.state, run: loop.random.next(),
       lostAfter: loop.options.lostAfter, now: loop.time.now, monotonic: loop.time.monotonic)
+    core.retention = client.retention
     core.isCopy = locator.relocation != nil
     core.mayBeRecreated = !core.isCopy && loop.context.relocations.isEnabled
     return core
@@ -473,7 +474,7 @@ extension ReplicatedShard {
     writer = nil
     locator.follow(relocation)
     reader.restart()
-    let core = makeTakeover(epoch)
+    let core = makeTakeover(epoch, for: takeover!.client)
     takeover!.core = core
     issue(core.start)
   }

@@ -62,6 +62,9 @@ package struct ShardLogState: Sendable {
     self.fencedSequences = fencedSequences
   }
 
+  /// Sizes the index ranges of later messages.
+  mutating func setRetention(_ policy: Retention) { index.retention = policy }
+
   /// The `position` of the first retained frame.
   var keptFrom: Int { index.entries.first?.position ?? position }
   /// The sequence number of the first message with retained records, or of the next message if there is none.

@@ -41,6 +41,8 @@ struct ShardTakeover {
   var isCopy = false
   /// Whether the log may be an original that a paused node has created again after the shard's relocation.
   var mayBeRecreated = false
+  /// The new owner's policy, which also applies to the messages that are replayed.
+  var retention = Retention(age: nil, bytes: nil)
   private let lostAfter: Duration
   private var state: ShardLogState
   private var stage = Stage.claiming
@@ -322,6 +324,7 @@ struct ShardTakeover {
   /// Replays the log, unless the next message is this takeover's epoch frame.
   private mutating func proceed(_ now: Duration) -> Step {
     guard state.sequence > 0 || !isCopy else { return restart("a state snapshot is missing", now) }
+    state.setRetention(retention)
     stage = .replaying
     guard state.epoch <= epoch else { return .failed(.fenced(by: state.epoch)) }
     guard state.sequence + 1 == end else {

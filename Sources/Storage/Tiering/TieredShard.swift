@@ -51,6 +51,8 @@ final class TieredShard: LogClient {
   /// The uncompressed size of both tiers, in which each record counts once.
   var bytes: Int { (entry?.bytes ?? 0) + waitingBytes }
 
+  var retention: Retention { client?.retention ?? Retention(age: nil, bytes: nil) }
+
   func open(epoch: Epoch, client: any LogClient, reply: @escaping Reply<ShardRecovery>) {
     close()
     self.client = client

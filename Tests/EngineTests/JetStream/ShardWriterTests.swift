@@ -269,6 +269,28 @@ private struct WriterHarness {
     }
   }
 
+  @Test func `a takeover sizes the ranges of held history by the new owner's age limit`() {
+    let hour: Int64 = 3_600_000
+    // Readers hold 100 days of hourly records, although the limit is 8 hours.
+    let messages = (0..<2400).map { number in
+      var builder = FrameBuilder(extras: .none, valuesBytesHint: 16)
+      Array("1".utf8).withUnsafeBytes { builder.appendPlain($0) }
+      let frame = builder.finish().seal(
+        shard: WriterHarness.shard, baseOffset: Offset(UInt64(number)), epoch: Epoch(5),
+        timestamp: Timestamp(milliseconds: Int64(number) * hour))
+      return WriterHarness.message(UInt64(number + 2), frame)
+    }
+    var next = takeover(knowing: WriterHarness().writer.state)
+    next.retention = Retention(age: .seconds(8 * 3600), bytes: nil)
+    _ = next.receive(.appended(.success(2402)), now: .zero)
+    guard case .done(var state) = next.receive(.messages(.success(messages)), now: .zero) else {
+      Issue.record("The takeover has not finished.")
+      return
+    }
+    let cut = state.expired(next.retention, now: Timestamp(milliseconds: 2400 * hour))
+    #expect(cut ?? .zero >= Offset(2400 - 9))
+  }
+
   private func takeover(knowing known: ShardLogState?) -> ShardTakeover {
     ShardTakeover(
       WriterHarness.shard, epoch: Epoch(6), names: WriterHarness.names, known: known, run: 1,

@@ -71,7 +71,12 @@ package final class ShardOwner: TrimClient, StoppableOwner {
   /// Producer claims exist only while the log is open, so it stays open until this time.
   private var claimsKeptUntil = Duration.zero
 
-  init(_ shard: Shard, _ services: OwnerServices) {
+  private let findRetention: () -> Retention?
+  package var retention: Retention { findRetention() ?? Retention(age: nil, bytes: nil) }
+
+  /// - Parameter retention: Returns the shard's share of its stream's retention, or nil if it has no stream.
+  init(_ shard: Shard, _ services: OwnerServices, retention: @escaping () -> Retention? = { nil }) {
+    findRetention = retention
     self.shard = shard
     self.services = services
     followers = Followers(on: shard.executor, services.mailboxes)
