@@ -59,10 +59,10 @@ final class MemoryHost: StatementHost {
     }
   }
 
-  func open(stream: String) throws(SQLError) -> [DeclaredColumn] {
+  func open(stream: String) throws(SQLError) -> DeclaredTable {
     opened.append(stream)
     guard streams[stream] != nil else { throw SQLError(.unknownStream, "No stream \(stream).") }
-    return []
+    return DeclaredTable(name: stream, columns: [])
   }
 
   func next(_ scan: TableScan) -> ScanBatch? {

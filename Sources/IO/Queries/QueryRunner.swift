@@ -471,7 +471,10 @@ package final class QueryRunner {
       let planner = run?.planner
       // Only a step tells whether the stored rows await a refresh or are outdated by the clock.
       let isTimeless = query.spec.settings["refresh"] == nil && run?.plan?.readsClock != true
-      reads.serve(from: session, commit(progress), in: state, stoppedBecause: stop) { wanted in
+      reads.serve(
+        from: session, commit(progress), in: state, stoppedBecause: stop,
+        failedRows: run?.size.failedRows ?? 0
+      ) { wanted in
         isCurrent && planner?.isUnpublished != true && progress.input.hasReached(wanted.tails)
           && planner?.refresh.isCurrent(at: wanted.timeMilliseconds) ?? isTimeless
       }

@@ -50,6 +50,12 @@ package enum RowsFailure: Error, Sendable, Equatable {
     "The rows are withheld until the view has applied an erasure. Repair or resume the view and "
       + "the views that it reads.")
 
+  static func failing(rows count: Int) -> RowsFailure {
+    .stopped(
+      "The view's statement raises an error for \(count) \(count == 1 ? "row" : "rows") of its "
+        + "tables. Its status names the cause. It recovers once the rows are corrected or deleted.")
+  }
+
   /// One or more complete sentences.
   package var message: String {
     switch self {
@@ -124,9 +130,10 @@ final class RowReads {
   /// - Parameters:
   ///   - commit: The session's last commit, if it belongs to a table.
   ///   - stop: Set if the view will not advance, which fails the other reads.
+  ///   - failedRows: See `StateSize.failedRows`. While there are any, the reads with tails fail.
   func serve(
     from session: any ContinuousSession, _ commit: TableCommit?, in state: QueryStatus.State,
-    stoppedBecause stop: RowsFailure?, isFresh: (Freshness) -> Bool
+    stoppedBecause stop: RowsFailure?, failedRows: Int = 0, isFresh: (Freshness) -> Bool
   ) {
     commits = (commit, commit?.step == commits.last?.step ? commits.previous : commits.last)
     let all = waiting
@@ -134,6 +141,10 @@ final class RowReads {
     for entry in all {
       let wanted = Freshness(tails: entry.read.tails, timeMilliseconds: entry.arrivalMilliseconds)
       if wanted.tails.isEmpty || isFresh(wanted) {
+        guard wanted.tails.isEmpty || failedRows == 0 else {
+          entry.read.reply(.failure(.failing(rows: failedRows)))
+          continue
+        }
         run(entry.read, in: session, commit, state)
       } else if let stop {
         entry.read.reply(.failure(stop))

@@ -35,6 +35,7 @@ package struct StoredSettings: Sendable {
   /// Returns the members of a stored document that clients see.
   package static func shown(_ document: JSONValue) -> JSONObject {
     var members = document.asObject ?? [:]
+    if let text = document["storage"]?["text"] { members["sql"] = text }
     members["storage"] = .none
     members["replacement"] = document["replacement"].map { .object(shown($0)) }
     return members
@@ -74,6 +75,8 @@ extension QuerySettings {
     (members["storage"], members["replacement"]) = (.none, .none)
     try? self.init(.object(members), kind: kind)
     let storage = document["storage"]
+    definition.bound = BoundStatement(sql: definition.sql, isExact: storage?["exact"] == true)
+    definition.sql = storage?["text"]?.asString ?? definition.sql
     definition.usesPanes = storage?["panes"] == true
     definition.sharesDistinctValues = storage?["shared_distinct"] == true
     definition.keepTimes = storage?["keep_times"]?.asString.flatMap(
@@ -96,6 +99,12 @@ extension QuerySettings {
 
   fileprivate var stored: JSONObject {
     var (members, storage) = (document.asObject ?? [:], JSONObject())
+    if let bound = definition.bound {
+      // A node of the previous release runs the member `sql` as it is.
+      members["sql"] = .string(bound.sql)
+      if bound.sql != definition.sql { storage["text"] = .string(definition.sql) }
+      if bound.isExact { storage["exact"] = true }
+    }
     if definition.usesPanes { storage["panes"] = true }
     if definition.sharesDistinctValues { storage["shared_distinct"] = true }
     if let times = definition.keepTimes { storage["keep_times"] = .string(times.rawValue) }
@@ -122,6 +131,7 @@ extension QuerySettings {
   package func adopting(_ plan: ContinuousPlan) -> QuerySettings {
     var settings = self
     settings.definition.tables = plan.inputs.filter(\.isTable).map(\.table).ordered()
+    settings.definition.bound = plan.bound
     settings.definition.usesPanes = plan.usesPanes
     settings.definition.sharesDistinctValues = plan.sharesDistinctValues
     settings.hasStages = !plan.stages.isEmpty
@@ -135,6 +145,7 @@ extension QuerySettings {
   package func continuing(_ earlier: QuerySettings) -> QuerySettings {
     var settings = self
     let (old, hadKeep) = (earlier.definition, earlier.definition.keepMilliseconds != nil)
+    settings.definition.bound = old.bound
     settings.definition.usesPanes = old.usesPanes
     settings.definition.sharesDistinctValues = old.sharesDistinctValues
     settings.definition.publishesCommits = old.publishesCommits
@@ -157,15 +168,20 @@ extension QuerySettings {
     let stored = existing.flatMap(StoredSettings.init(of:))
     guard let newest = stored.map({ $0.replacement?.settings ?? $0.current }),
       newest.definition.sql == definition.sql
+        || newest.definition.bound == BoundStatement(sql: definition.sql, isExact: false)
     else { return self }
     var settings = self
+    settings.definition.sql = newest.definition.sql
+    settings.definition.bound = newest.definition.bound
     settings.definition.inputFields = newest.definition.inputFields
     return settings
   }
 
-  /// Returns these settings for a new state, which can learn the fields of inputs that had no records before.
-  package var forgettingEmptyInputs: QuerySettings {
+  /// Returns these settings for a new state, whose statement is bound again. It can learn the fields of inputs that
+  /// had no records before.
+  package var unbound: QuerySettings {
     var settings = self
+    settings.definition.bound = nil
     settings.definition.inputFields.removeAll { $0.isPresent == nil }
     return settings
   }

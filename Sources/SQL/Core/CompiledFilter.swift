@@ -82,7 +82,7 @@ extension SQLText {
           + "\(CompiledFilter.textBytesMax).", in: clause)
     }
     // The line break ends a trailing comment. The first column identifies the row.
-    self =
+    let written =
       clause == .projection
       ? SQLText(
         expression, in: clause, prefix: "SELECT \(Self.filterTable)._offset, ",
@@ -90,8 +90,16 @@ extension SQLText {
       : SQLText(
         expression, in: clause, prefix: "SELECT _offset FROM \(Self.filterTable) WHERE (",
         suffix: "\n)")
+    self = try written.boundAsFilter()
+  }
+
+  /// Binding can introduce aggregates and calls that a filter cannot contain, so both forms are checked.
+  func boundAsFilter(subject: String = "A filter") throws(SQLError) -> SQLText {
     try checkTokens()
-    try checkIsFilter()
+    try checkIsFilter(subject: subject)
+    let bound = try Binder.bind(self)
+    if bound.unparsedToken == nil { try bound.checkIsFilter(subject: subject) }
+    return bound
   }
 }
 

@@ -83,6 +83,9 @@ package final class CompiledStatement {
     guard handle != nil, sqlite3_stmt_readonly(handle) != 0 else {
       throw text.error("Only SELECT statements are allowed.", at: 0)
     }
+    if let token = text.unparsedToken {
+      throw text.error("The statement is nested too deeply, or uses an unknown form here.", at: token)
+    }
     try text.checkLiteralArguments()
     resultColumns = ResultColumn.all(of: handle).map {
       ResultColumn(internalName: schema.text.withoutQualifiers($0.internalName), field: $0.field)
@@ -91,6 +94,9 @@ package final class CompiledStatement {
     rewriter?.rewritesOuterJoins = presence != nil
     try replace(&handle, using: rewriter)
     scalesOfSums = rewriter?.scalesOfSums ?? [:]
+    if text.rejectsMistakes, let (message, offset) = rewriter?.firstMistake {
+      throw text.error(message, at: schema.text.token(atRewrittenOffset: offset))
+    }
   }
 
   deinit { sqlite3_finalize(handle) }
@@ -157,6 +163,18 @@ package final class CompiledStatement {
   func reset() {
     sqlite3_reset(handle)
     connection.callbackError = nil
+  }
+
+  /// Rejects `country = "DE"` once a run has shown that no record has such a field.
+  func checkQuotedNames() throws(SQLError) {
+    guard !likelyStrings.isEmpty else { return }
+    let fields = takeObservations(keeping: true).fields
+    for index in text.outline.likelyStrings where fields[text.tokens[index].text]?.occurred == false {
+      let name = text.tokens[index].text
+      throw text.error(
+        "Double quotes name a field, and no record has this one. For text, write '\(name)'.",
+        at: index)
+    }
   }
 
   /// Returns the types that a field has had so far, in one stream or in all.

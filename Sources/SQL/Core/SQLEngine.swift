@@ -4,6 +4,7 @@
 //
 // - Text: tokenizes the user's SQL, applies the rules that SQLite does not have, and explains errors.
 // - Syntax: parses a statement, and works out what its names refer to.
+// - Binding: gives a statement PostgreSQL's meaning, in the dialect that the other parts and SQLite understand.
 // - Rewriting: corrects or observes what SQLite would silently read in an unexpected way.
 // - Time: parses, orders and formats times, with time zones.
 // - Tables: a virtual table for each stream, whose columns are discovered while the statement is compiled.
@@ -23,7 +24,7 @@ import Wire
 /// Supplies a statement's records and receives its result. Methods may block, and an error ends the statement.
 package protocol StatementHost: AnyObject {
   /// Authorizes a stream. It is called once for each distinct name, before any other method.
-  func open(stream: String) throws(SQLError) -> [DeclaredColumn]
+  func open(stream: String) throws(SQLError) -> DeclaredTable
   /// Returns the scan's next records, or nil at its end. The calls for different scans can interleave.
   func next(_ scan: TableScan) throws(SQLError) -> ScanBatch?
   /// Ends a scan for which `next` has not returned nil.

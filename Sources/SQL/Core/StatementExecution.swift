@@ -20,7 +20,7 @@ final class StatementRun {
   private let timeLimit: Duration
   private let connection: SQLConnection
   private let source: StreamSource
-  private var opened: [String: Result<[DeclaredColumn], SQLError>] = [:]
+  private var opened: [String: Result<DeclaredTable, SQLError>] = [:]
   private var output = ByteBuffer()
   private var outputRows = 0
   /// The running statement, until its early warnings have been sent.
@@ -62,6 +62,7 @@ final class StatementRun {
         try writeTable(of: statement, encoder: encoder)
       }
       unreported = nil
+      try statement.checkQuotedNames()
       try send()
       encoder.noteBooleans()
       return statement.takeObservations()
@@ -80,9 +81,11 @@ final class StatementRun {
         .invalid,
         "The statement has \(request.text.utf8.count) bytes. The limit is \(Self.textBytesMax).")
     }
-    let text = SQLText(request.text, in: .statement)
-    try text.checkTokens()
-    try text.checkIsSingleQuery()
+    let written = SQLText(request.text, in: .statement)
+    try written.checkTokens()
+    try written.checkIsSingleQuery()
+    // Compilation reports a stream that cannot be opened, with its position.
+    let text = try Binder.bind(written) { [unowned self] in try? table(named: $0) }
     let parameters = try StatementParameters(json: request.parameters)
     source.willRead = { [unowned self] () throws(SQLError) in
       let waited = Deadline.nowNanoseconds - lastSendNanoseconds
@@ -106,6 +109,10 @@ final class StatementRun {
   }
 
   private func open(_ stream: String) throws(SQLError) -> [DeclaredColumn] {
+    try table(named: stream).columns
+  }
+
+  private func table(named stream: String) throws(SQLError) -> DeclaredTable {
     let outcome = opened[stream] ?? Result { () throws(SQLError) in try host.open(stream: stream) }
     opened[stream] = outcome
     return try outcome.get()
@@ -121,8 +128,8 @@ final class StatementRun {
       try finishRow()
     }
     let held = layout.hasStar ? try discoverColumns(of: statement, encoder, &layout) : nil
-    if opened.count == 1, let declared = try opened.values.first?.get() {
-      layout.include(members: declared.map(\.name))
+    if case let tables = opened.values.compactMap({ try? $0.get() }), tables.count == 1 {
+      layout.include(members: tables[0].columns.map(\.name))
     }
     try host.columns(layout.names)
     if isCSV {

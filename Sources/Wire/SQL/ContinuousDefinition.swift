@@ -1,5 +1,15 @@
 // What a continuous query or view computes, and what validation finds out about it.
 
+/// A statement in the dialect of the executor. A state belongs to one, so it is stored with the definition.
+package struct BoundStatement: Sendable, Equatable {
+  package var sql: String
+  /// False for a statement from a format 1 store, whose state was computed with floating-point sums, and with warnings
+  /// instead of errors. A row must be retracted exactly as it was added.
+  package var isExact: Bool
+
+  package init(sql: String, isExact: Bool = true) { (self.sql, self.isExact) = (sql, isExact) }
+}
+
 /// The part of a query or view that determines its results. Its name, start position and outputs are kept elsewhere.
 package struct ContinuousDefinition: Sendable, Equatable {
   package enum Kind: UInt8, Sendable {
@@ -79,7 +89,12 @@ package struct ContinuousDefinition: Sendable, Equatable {
 
   /// Nil lets validation choose: a view if the statement aggregates without a window or interval, otherwise a query.
   package var kind: Kind?
+  /// The statement as the user wrote it.
   package var sql: String
+  /// The statement that runs. Validation binds `sql` if this is nil.
+  package var bound: BoundStatement?
+  /// The streams that `sql` may name. Only binding uses them, so they are not stored.
+  package var knownTables: [DeclaredTable] = []
   /// The JSON text of the statement's parameters, as in `SQLStatement`.
   package var parameters: [UInt8]?
   /// Sorted by table name.
@@ -178,6 +193,7 @@ package struct ContinuousPlan: Sendable, Equatable {
   package var isStateless: Bool
   /// Whether the statement has a window or an interval join. Its sources and interval inputs then drive a watermark.
   package var usesEventTime: Bool
+  package var bound: BoundStatement?
   package var usesPanes = false
   package var sharesDistinctValues = false
   /// Whether steps convert the state to a form that the previous release cannot read.

@@ -137,6 +137,8 @@ package struct StateSize: Sendable, Equatable {
   package var rows: Int
   /// One for each of `ContinuousPlan.stages`: the result rows and the input rows that the stage stores.
   package var stageRows: [Int] = []
+  /// The current rows of input tables for which the statement raises an error.
+  package var failedRows = 0
 
   package init(bytes: Int = 0, rows: Int = 0) {
     self.bytes = bytes

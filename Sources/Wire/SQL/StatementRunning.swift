@@ -74,7 +74,7 @@ package struct ScanBatch: Sendable {
 package protocol StatementDelegate: AnyObject, Sendable {
   /// Authorizes a table name and fixes the stream's tails for the rest of the statement. The reply has the table's
   /// declared columns, or the error that ends the statement, to which the runner adds the position.
-  func open(stream: String, reply: @escaping @Sendable (Result<[DeclaredColumn], SQLError>) -> Void)
+  func open(stream: String, reply: @escaping @Sendable (Result<DeclaredTable, SQLError>) -> Void)
   /// Supplies the scan's next records, or nil at its end. To report a failed read, cancel the statement instead.
   func next(_ scan: TableScan, reply: @escaping @Sendable (ScanBatch?) -> Void)
   /// Reports that the statement needs no more records from this scan.

@@ -7,6 +7,12 @@ package struct DeclaredColumn: Sendable, Equatable {
   package var scale: Int?
   /// Whether the source compares the column's text without case.
   package var ignoresCase: Bool
+  /// The source database's name for the type, or for the base type of a domain.
+  package var type: String?
+  /// The values of an enum, in their order.
+  package var labels: [String] = []
+  /// Whether the column is part of the key that identifies the input's rows.
+  package var isKey = false
 
   package init(name: String, scale: Int? = nil, ignoresCase: Bool = false) {
     (self.name, self.scale, self.ignoresCase) = (name, scale, ignoresCase)
@@ -18,6 +24,8 @@ package struct DeclaredTable: Sendable, Equatable {
   /// The name that the statement uses.
   package var name: String
   package var columns: [DeclaredColumn]
+  /// Whether it is a plain stream whose records are not all in one shard.
+  package var hasSeveralShards = false
 
   package init(name: String, columns: [DeclaredColumn]) {
     (self.name, self.columns) = (name, columns)

@@ -227,6 +227,7 @@ package struct StoredSubscription: DirectoryDocument {
       "state": Self.encoded(spec.state),
     ]
     spec.filter?.write(into: &document)
+    if spec.filter != nil { document[FilterSpec.dialectMember] = 2 }
     spec.cleanup.write(into: &document)
     spec.configurers.write(into: &document)
     document.storeCreator(spec.createdBy)
@@ -418,6 +419,7 @@ package struct StoredConnector: DirectoryDocument {
           ["name": .string(use.name), "incarnation": .string(String(use.incarnation))]
         }),
       "settings": spec.settings,
+      FilterSpec.dialectMember: 2,
     ]
     document.storeCreator(spec.createdBy)
     spec.cleanup.write(into: &document)

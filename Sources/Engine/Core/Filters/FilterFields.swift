@@ -24,6 +24,10 @@ package struct FilterFields: Sendable, Equatable {
 }
 
 extension FilterSpec {
+  /// The member of a catalog entry which says that its filter has PostgreSQL's meaning. During an upgrade, nodes of
+  /// the previous release write entries without it.
+  package static let dialectMember = "dialect"
+
   /// Reads the members that `write` adds. Returns nil if the document has neither.
   package init?(in document: JSONValue) {
     self.init(condition: document["where"]?.asString, projection: document["select"]?.asString)

@@ -27,9 +27,13 @@ package struct StreamColumns: Sendable, Equatable {
     properties.map { name, schema in
       let details = schema["millrace"]
       let scale = details?["any_scale"] == true ? Self.anyScale : details?["scale"]?.asInteger
-      return DeclaredColumn(
+      var column = DeclaredColumn(
         name: name, scale: scale.flatMap { (0...1000).contains($0) ? Int($0) : nil },
         ignoresCase: details?["ignores_case"] == true)
+      column.type = details?["base_type"]?.asString ?? details?["type"]?.asString
+      column.labels = details?["labels"]?.asTexts ?? []
+      column.isKey = details?["key"] == true
+      return column
     }
   }
 
@@ -49,5 +53,16 @@ package struct StreamColumns: Sendable, Equatable {
     guard let properties = stored["properties"]?.asObject, let former = stored["former"]?.asTexts
     else { return nil }
     (self.properties, self.former) = (properties, former)
+  }
+}
+
+extension Stream {
+  /// What a statement knows about the stream when it reads it under `name`, which may end in `$history`.
+  package func declaration(as name: String) -> DeclaredTable {
+    let readsRows = rows != nil && !name.hasSuffix(HistoryName.suffix)
+    var declared = DeclaredTable(name: name, columns: spec.columns?.declared ?? [])
+    for index in declared.columns.indices where !readsRows { declared.columns[index].isKey = false }
+    declared.hasSeveralShards = !readsRows && shards.count > 1
+    return declared
   }
 }

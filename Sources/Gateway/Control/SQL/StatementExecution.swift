@@ -98,12 +98,12 @@ final class StatementExecution: SteppedProducer {
     onCompiled(names)
   }
 
-  typealias OpenReply = @Sendable (Result<[DeclaredColumn], SQLError>) -> Void
+  typealias OpenReply = @Sendable (Result<DeclaredTable, SQLError>) -> Void
 
   private func open(_ stream: String, reply: @escaping OpenReply) {
     source.open(stream) { [self] failure in
       switch failure {
-      case nil: reply(.success(source.columns(of: stream)))
+      case nil: reply(.success(source.declaration(of: stream)))
       case .statement(let error): reply(.failure(error))
       case .request(let problem): fail(problem)
       }

@@ -51,10 +51,12 @@ final class StatementSource {
     Set((Array(snapshots.keys) + rowTables.keys).map(HistoryName.stream)).sorted()
   }
 
-  /// The columns that a source has declared for a table that has been opened.
-  func columns(of table: String) -> [DeclaredColumn] {
-    guard preview == nil, export == nil else { return [] }
-    return request.engine.stream(named: HistoryName.stream(of: table))?.spec.columns?.declared ?? []
+  /// What the catalog says about a table that has been opened.
+  func declaration(of table: String) -> DeclaredTable {
+    let stream =
+      preview == nil && export == nil
+      ? request.engine.stream(named: HistoryName.stream(of: table)) : nil
+    return stream?.declaration(as: table) ?? DeclaredTable(name: table, columns: [])
   }
 
   /// A warning if `sql` names a column that none of its inputs has, because they are all tables.

@@ -27,69 +27,13 @@ package struct FilterParameters {
   }
 }
 
-/// The boundaries of strings, quoted names and comments must agree with those of `SQLToken`. Otherwise the value of a
-/// parameter could become code.
 package struct FilterText {
-  private enum Kind { case word, quotedName, string, parameter, symbol }
-
-  private struct Token {
-    var kind: Kind
-    var range: Range<Int>
-  }
-
   private let bytes: [UInt8]
-  private var tokens: [Token] = []
+  private let tokens: [SQLToken]
 
   package init(_ text: String) {
     bytes = Array(text.utf8)
-    var start = 0
-    while start < bytes.count {
-      let (kind, end) = scan(from: start)
-      if let kind { tokens.append(Token(kind: kind, range: start..<end)) }
-      start = end
-    }
-  }
-
-  /// Returns the token at `start`. Whitespace and comments have no kind.
-  private func scan(from start: Int) -> (kind: Kind?, end: Int) {
-    func end(after closing: String, from first: Int) -> Int {
-      let found = (first..<max(first, bytes.count)).first {
-        bytes[$0...].starts(with: closing.utf8)
-      }
-      return found.map { $0 + closing.utf8.count } ?? bytes.count
-    }
-    func endOfWord(from first: Int) -> Int {
-      bytes[first...].firstIndex { !Self.isNameByte($0) } ?? bytes.count
-    }
-    let rest = bytes[start...]
-    switch Unicode.Scalar(bytes[start]) {
-    case "\0"..." ": return (nil, start + 1)
-    case "\u{ef}" where rest.starts(with: "\u{feff}".utf8): return (nil, start + 3)
-    case "-" where rest.starts(with: "--".utf8): return (nil, end(after: "\n", from: start))
-    case "/" where rest.starts(with: "/*".utf8): return (nil, end(after: "*/", from: start + 2))
-    case "[": return (.quotedName, end(after: "]", from: start))
-    case "'", "\"", "`":
-      let quote = String(Unicode.Scalar(bytes[start]))
-      var next = start
-      // A doubled quote does not end the token.
-      while next < bytes.count, bytes[next] == bytes[start] {
-        next = end(after: quote, from: next + 1)
-      }
-      return (quote == "'" ? .string : .quotedName, next)
-    case ":" where rest.starts(with: "::".utf8): return (.symbol, start + 2)
-    case ":", "@", "$":
-      let next = endOfWord(from: start + 1)
-      return (next > start + 1 ? .parameter : .symbol, next)
-    default:
-      return Self.isNameByte(bytes[start]) ? (.word, endOfWord(from: start)) : (.symbol, start + 1)
-    }
-  }
-
-  private static func isNameByte(_ byte: UInt8) -> Bool {
-    switch Unicode.Scalar(byte) {
-    case "a"..."z", "A"..."Z", "0"..."9", "_", "$", "\u{80}"...: true
-    default: false
-    }
+    tokens = SQLToken.all(in: bytes)
   }
 
   /// Returns the text of a token, or an empty string if there is none at `index`.
@@ -106,10 +50,14 @@ package struct FilterText {
     var copied = 0
     // Parentheses tell a ticket's pattern from the values in it, which must not act as wildcards.
     let hasPattern = tokens.indices.contains {
-      ["like", "glob"].contains(text(at: $0).lowercased())
+      ["like", "ilike", "glob"].contains(text(at: $0).lowercased())
     }
     for (index, token) in tokens.enumerated() where token.kind == .parameter {
       let label = text(at: index)
+      // The worker rejects the other forms.
+      guard label.utf8.count > 1, !"?#".utf8.contains(bytes[token.range.lowerBound]) else {
+        continue
+      }
       let name = String(decoding: bytes[token.range].dropFirst(), as: UTF8.self)
       guard let json = parameters.values[name] else {
         throw FilterParameters.Fault(
@@ -145,7 +93,8 @@ package struct FilterText {
   private static func literal(_ json: UnsafeRawBufferPointer) -> [UInt8]? {
     switch Unicode.Scalar(json[0]) {
     case "{", "[": return nil
-    case "n": return Array("NULL".utf8)
+    // Without parentheses, `x = NULL` would be rejected as a mistake.
+    case "n": return Array("(NULL)".utf8)
     case "t": return Array("1".utf8)
     case "f": return Array("0".utf8)
     case "-": return Array("(\(String(decoding: json, as: UTF8.self)))".utf8)
@@ -182,10 +131,10 @@ package struct FilterText {
       switch tokens[index].kind {
       case .string: return "l"
       case .quotedName: return "n"
-      case .word where text.utf8.allSatisfy({ "0123456789".utf8.contains($0) }): return "l"
+      case .number where text.utf8.allSatisfy({ "0123456789".utf8.contains($0) }): return "l"
       case .word: return text.lowercased() == "and" ? "&" : text.lowercased() == "in" ? "i" : "n"
       case .symbol where ["=", "(", ")", ","].contains(text): return Character(text)
-      case .symbol, .parameter: return "?"
+      default: return "?"
       }
     }
     let comparisons = shape.split(separator: "&", omittingEmptySubsequences: false).map {

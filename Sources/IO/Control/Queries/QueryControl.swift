@@ -57,8 +57,8 @@ extension Queries {
     engine.ensureQuery(
       kind, name, draft(settings, plan, client), createOnly: createOnly,
       differences: {
-        settings.adopting(plan).differences(
-          from: $0.spec.settings["replacement"] ?? $0.spec.settings)
+        let stored = StoredSettings.shown($0.spec.settings["replacement"] ?? $0.spec.settings)
+        return settings.adopting(plan).differences(from: .object(stored))
       }, on: executor, reply: reply)
   }
 
@@ -77,7 +77,7 @@ extension Queries {
     }
     executor.run { [self] in
       validate(
-        settings.forgettingEmptyInputs, on: executor,
+        settings.unbound, on: executor,
         reply: { [self] result in
           switch result {
           case .failure(let error): reply(.failure(.failed(error.message, applied: .no)))

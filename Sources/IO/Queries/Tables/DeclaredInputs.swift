@@ -7,7 +7,9 @@ extension Engine {
   func declaringInputs(of original: ContinuousDefinition) -> ContinuousDefinition {
     var definition = original
     let words = definition.sql.split { !$0.isLetter && !$0.isNumber && !"_.-~$".contains($0) }
-    let names = Set(words.map(String.init)).subtracting(definition.joins.map(\.table)).ordered()
+    let unqualified = words.compactMap { String($0).removing(prefix: "public.") }
+    let names = Set(words.map(String.init) + unqualified).subtracting(definition.joins.map(\.table))
+      .ordered()
     if definition.kind == .view {
       definition.views = queries(.view, prefix: "", after: nil, limit: .max).map(\.name)
     }
@@ -21,10 +23,12 @@ extension Engine {
     let streams =
       names.map { ($0, HistoryName.stream(of: $0)) }
       + definition.joins.map { ($0.table, HistoryName.stream(of: $0.stream)) }
-    definition.declaredTables = streams.compactMap { table, name in
-      let columns = stream(named: name)?.spec.columns?.declared ?? []
-      let special = columns.filter { $0.scale != nil || $0.ignoresCase }
-      return special.isEmpty ? nil : DeclaredTable(name: table, columns: special)
+    definition.knownTables = streams.compactMap { stream(named: $1)?.declaration(as: $0) }
+    definition.declaredTables = definition.knownTables.compactMap { table in
+      let special = table.columns.filter { $0.scale != nil || $0.ignoresCase }.map {
+        DeclaredColumn(name: $0.name, scale: $0.scale, ignoresCase: $0.ignoresCase)
+      }
+      return special.isEmpty ? nil : DeclaredTable(name: table.name, columns: special)
     }
     return definition
   }

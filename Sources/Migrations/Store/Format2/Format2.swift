@@ -4,7 +4,7 @@ import StorageEmbedded
 import Wire
 
 /// Format 1 has no version number. It has a marker in `counters` for each feature in use, and some subscriptions and
-/// connectors have decoy values, whose real ones are in the member `gated`.
+/// connectors have decoy values, whose real ones are in the member `gated`. Its SQL has SQLite's meaning.
 struct Format2: FormatMigration {
   static let markerPrefix = "requires-newer-millrace-for-"
   /// The features whose markers become flags.
@@ -13,19 +13,19 @@ struct Format2: FormatMigration {
   ]
 
   let version = 2
-  let buckets = ["counters", "subscriptions", "connectors"]
+  let buckets = ["counters", "subscriptions", "connectors", "streams", "queries"]
 
   func converted(_ entry: CatalogEntry) -> CatalogEntry {
     var entry = entry
     if entry.bucket == "counters" {
       entry.key = Self.flags[entry.key]?.rawValue ?? entry.key
-    } else if var document = (try? entry.value.withUnsafeBytes { try JSONValue.parse($0) })?
-      .asObject,
-      let real = document["gated"]?.asObject
+    } else if let stored = (try? entry.value.withUnsafeBytes { try JSONValue.parse($0) }),
+      var document = stored.asObject
     {
-      for (name, value) in real { document[name] = value }
+      for (name, value) in document["gated"]?.asObject ?? [:] { document[name] = value }
       document["gated"] = .none
-      entry.value = Array(JSONValue.object(document).text().utf8)
+      let converted = Format1SQL.respelling(entry: .object(document), in: entry.bucket)
+      if converted != stored { entry.value = Array(converted.text().utf8) }
     }
     return entry
   }

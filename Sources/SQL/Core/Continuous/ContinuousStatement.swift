@@ -57,6 +57,10 @@ package final class ContinuousStatement {
     let text = try Self.checkedText(of: definition, isDeterministic: !isWhole)
     parameters = try StatementParameters(json: definition.parameters)
     var definition = definition
+    let bound = definition.bound ?? BoundStatement(sql: String(decoding: text.bytes, as: UTF8.self))
+    definition.bound = bound
+    let connection = try SQLConnection(isDeterministic: !isWhole)
+    connection.isExact = bound.isExact
     let unjoined = Set(text.outline.indices(with: .table).map { text.tokens[$0].text }).subtracting(
       definition.joins.map(\.table))
     definition.tables += unjoined.intersection(definition.views).filter {
@@ -69,7 +73,7 @@ package final class ContinuousStatement {
     let bounds: [String: ValueKind] =
       definition.window == nil ? fieldKinds : [":start": .instant, ":end": .instant]
     let compiled = try CompiledStatement(
-      text, on: SQLConnection(isDeterministic: !isWhole), source: catalog,
+      text, on: connection, source: catalog,
       parameterKinds: parameters.kinds(in: text.tokens).merging(bounds) { $1 }, presence: presence,
       isRepeated: true,
       openStream: { name in definition.declaredTables.first { $0.name == name }?.columns ?? [] })
@@ -101,6 +105,7 @@ package final class ContinuousStatement {
     var plan = ContinuousPlan(
       kind: kind, inputs: inputs, columns: RowEncoder(compiled).columns.map(\.name),
       isStateless: false, usesEventTime: usesEventTime)
+    plan.bound = definition.bound
     plan.warnings = compiled.takeObservations().warnings
     return plan
   }
@@ -134,9 +139,19 @@ package final class ContinuousStatement {
     guard size <= limit else {
       throw SQLError(.invalid, "The statement has \(size) bytes. The limit is \(limit).")
     }
-    let text = SQLText(definition.sql, in: .statement)
+    var text = SQLText(definition.bound?.sql ?? definition.sql, in: .statement)
     try text.checkTokens()
     try text.checkIsSingleQuery()
+    if definition.bound == nil {
+      text = try Binder.bind(text, followsAppendOrder: !definition.usesEventTime) { name in
+        definition.knownTables.first { $0.name == name }.map { table in
+          // The rows of a table have their own order.
+          var table = table
+          table.hasSeveralShards = table.hasSeveralShards && !definition.tables.contains(name)
+          return table
+        }
+      }
+    }
     let subject = definition.kind == .view ? "A view" : "A continuous query"
     for index in text.tokens.indices where isDeterministic {
       if let problem = text.nondeterminism(at: index, in: subject) {

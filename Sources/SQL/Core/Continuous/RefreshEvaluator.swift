@@ -77,6 +77,7 @@ package final class RefreshEvaluator: StepEvaluator {
   }
 
   package func stageRows() -> [Int] { [] }
+  package func failedRows() -> Int { 0 }
 
   package func trace(ofInput input: Int) -> InputTrace { .earlierRows }
 

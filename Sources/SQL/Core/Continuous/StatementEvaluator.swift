@@ -39,6 +39,8 @@ package final class StatementEvaluator: StepEvaluator {
 
   package func stageRows() -> [Int] { [] }
 
+  package func failedRows() throws(SQLError) -> Int { try (evaluator as? TableView)?.failedRows() ?? 0 }
+
   /// Returns how many rows the stored tables have gained since the last call.
   func takeAddedInputRows() -> Int {
     guard let view = evaluator as? TableView else { return 0 }

@@ -8,6 +8,8 @@ package protocol StepEvaluator: AnyObject {
   var bank: StateBank { get }
   /// See `StateSize.stageRows`.
   func stageRows() throws(SQLError) -> [Int]
+  /// See `StateSize.failedRows`.
+  func failedRows() throws(SQLError) -> Int
   func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration) throws(SQLError)
     -> StepResult
 

@@ -30,6 +30,12 @@ enum AggregateFunctions {
     SQLFunction("percentile", 2, finalize: { FunctionCall.run($0, 0, nil, Percentile.finalize) }) {
       FunctionCall.run($0, $1, $2, Percentile.step)
     },
+    SQLFunction("percentile_at", 2, finalize: { FunctionCall.run($0, 0, nil, Percentile.finalize) }) {
+      FunctionCall.run($0, $1, $2) { call throws(SQLError) in try Percentile.add(call, whole: 1) }
+    },
+    SQLFunction("sorted_agg", -1, finalize: { FunctionCall.run($0, 0, nil, SortedList.finalize) }) {
+      FunctionCall.run($0, $1, $2, SortedList.step)
+    },
     SQLFunction("json_group_array", 1, finalize: { JSONGroup.finalize($0, empty: "[]") }) {
       FunctionCall.run($0, $1, $2, JSONGroup.step)
     },
@@ -75,7 +81,7 @@ private struct ChosenValue: BitwiseCopyable {
     try store(call.arguments[1], in: &state.pointee.rank)
   }
 
-  /// Warns if the group has several values. The second argument is the probe that names them.
+  /// Fails if the group has several values. The second argument is the probe that names them.
   static func single(_ call: FunctionCall) throws(SQLError) {
     guard let state = try call.state(Self.self), !state.pointee.hasWarned else { return }
     guard let first = state.pointee.value else {
@@ -83,10 +89,9 @@ private struct ChosenValue: BitwiseCopyable {
     }
     guard !SQLValue(first).equals(call[0]) else { return }
     state.pointee.hasWarned = true
-    call.warn(
+    try call.connection.reject(
       "\(call.probe(1).label) is neither in GROUP BY nor inside an aggregate, and has several "
-        + "values "
-        + "in one group. The result shows an arbitrary one. Add it to GROUP BY, or use last().")
+        + "values in one group. Add it to GROUP BY, or use last().")
   }
 
   static func finalizeSingle(_ context: OpaquePointer?) {
@@ -126,21 +131,25 @@ private struct ChosenValue: BitwiseCopyable {
 /// An exact percentile, interpolated between the two nearest values.
 private struct Percentile: BitwiseCopyable {
   private var numbers: HeapBytes
-  private var percent: Double
+  private var fraction: Double
 
-  static func step(_ call: FunctionCall) throws(SQLError) {
+  static func step(_ call: FunctionCall) throws(SQLError) { try add(call, whole: 100) }
+
+  /// - Parameter whole: The second argument that selects the highest value.
+  static func add(_ call: FunctionCall, whole: Double) throws(SQLError) {
     guard let state = try call.state(Self.self) else { return }
-    guard let percent = call.count == 1 ? 50 : call[1].number, (0...100).contains(percent),
-      state.pointee.numbers.count == 0 || percent == state.pointee.percent
+    guard let part = call.count == 1 ? 50 : call[1].number, (0...whole).contains(part),
+      state.pointee.numbers.count == 0 || part / whole == state.pointee.fraction
     else {
       throw SQLError(
-        .failed, "The second argument of percentile() must be a constant from 0 to 100.")
+        .failed,
+        "The position of a percentile must be a constant from 0 to \(Int(whole)).")
     }
-    if percent > 0, percent < 1, state.pointee.numbers.count == 0 {
+    if whole == 100, part > 0, part < 1, state.pointee.numbers.count == 0 {
       call.connection.notes.insert(
         "percentile() takes a percentage. For the median, pass 50, not 0.5.")
     }
-    state.pointee.percent = percent
+    state.pointee.fraction = part / whole
     if case .null = call[0] { return }
     guard let number = call[0].number, number.isFinite else {
       throw SQLError(
@@ -158,7 +167,7 @@ private struct Percentile: BitwiseCopyable {
     var numbers = state.numbers.elements(of: Double.self)
     guard !numbers.isEmpty else { return }
     numbers.sort()
-    let position = state.percent / 100 * Double(numbers.count - 1)
+    let position = state.fraction * Double(numbers.count - 1)
     let (low, high) = (numbers[Int(position)], numbers[Int(position.rounded(.up))])
     call.finish(.real(low + (high - low) * (position - position.rounded(.down))))
   }

@@ -81,7 +81,7 @@ enum DecimalFunctions {
     }
   }
 
-  /// Takes two operands and the `Operation`.
+  /// Takes two operands, the `Operation`, and whether they are declared decimals, which are not rounded silently.
   static let compute = FunctionCatalog.internalName("decimal")
   /// These two take a value and its scale. `sum(x)` becomes `fromUnits(sum(toUnits(x, 2)), 2)`, which adds whole cents.
   /// Such a sum has no rounding error, also after values have been removed from it.
@@ -89,7 +89,7 @@ enum DecimalFunctions {
   static let fromUnits = FunctionCatalog.internalName("from_units")
 
   static let all = [
-    SQLFunction(compute, 3) { FunctionCall.run($0, $1, $2, DecimalFunctions.operate) },
+    SQLFunction(compute, 4) { FunctionCall.run($0, $1, $2, DecimalFunctions.operate) },
     SQLFunction(toUnits, 2) { FunctionCall.run($0, $1, $2, DecimalFunctions.convertToUnits) },
     SQLFunction(fromUnits, 2) { FunctionCall.run($0, $1, $2, DecimalFunctions.convertFromUnits) },
   ]
@@ -105,6 +105,22 @@ enum DecimalFunctions {
     return scale <= 9 ? scale : 6
   }
 
+  /// The difference of two reals as decimals, or nil if they or the result have more than 15 digits.
+  static func difference(_ left: Double, _ right: Double) -> Double? {
+    guard let first = ExactDecimal(left), let second = ExactDecimal(right) else { return nil }
+    return Operation.subtract.apply(first, second)?.real
+  }
+
+  /// What a decimal of up to 15 digits has lost by being rounded to `number`. It is 0 for other reals.
+  @inline(always)
+  static func residual(of number: Double) -> Double {
+    guard abs(number) >= 1e-8, abs(number) < ExactDecimal.unitsLimit else { return 0 }
+    // 1233 / 4096 is just below the decimal logarithm of 2.
+    let power = ExactDecimal.powers[min(14 - (number.exponent * 1233) >> 12, 22)]
+    let units = (number * power).rounded()
+    return units / power == number ? units.addingProduct(-number, power) / power : 0
+  }
+
   /// Converts text and blobs as SQLite's arithmetic does. Returns nil if the number has more than 15 digits.
   private static func decimal(_ argument: OpaquePointer?) -> ExactDecimal? {
     sqlite3_value_numeric_type(argument) == SQLITE_INTEGER
@@ -115,16 +131,22 @@ enum DecimalFunctions {
   private static func operate(_ call: FunctionCall) throws(SQLError) {
     let (left, right) = (call.arguments[0], call.arguments[1])
     let types = (sqlite3_value_numeric_type(left), sqlite3_value_numeric_type(right))
+    if types.0 > SQLITE_FLOAT { try call.connection.requireNumber(left) }
+    if types.1 > SQLITE_FLOAT { try call.connection.requireNumber(right) }
     guard types.0 != SQLITE_NULL, types.1 != SQLITE_NULL,
       let operation = Operation(rawValue: sqlite3_value_int(call.arguments[2]))
     else { return }
-    if let first = decimal(left), let second = decimal(right),
-      let result = operation.apply(first, second)
+    if types == (SQLITE_INTEGER, SQLITE_INTEGER),
+      let result = operation.apply(sqlite3_value_int64(left), sqlite3_value_int64(right))
     {
-      if types == (SQLITE_INTEGER, SQLITE_INTEGER) { return call.finish(.integer(result.units)) }
-      if let real = result.real { return call.finish(.real(real)) }
+      return call.finish(.integer(result))
     }
-    call.warn(roundedNote)
+    if let first = decimal(left), let second = decimal(right),
+      let real = operation.apply(first, second)?.real
+    {
+      return call.finish(.real(real))
+    }
+    if sqlite3_value_int(call.arguments[3]) != 0 { call.warn(roundedNote) }
     let (first, second) = (sqlite3_value_double(left), sqlite3_value_double(right))
     switch operation {
     case .add: call.finish(.real(first + second))
@@ -136,6 +158,7 @@ enum DecimalFunctions {
   /// A value with more places than its scale keeps them, as a fraction of a unit.
   private static func convertToUnits(_ call: FunctionCall) throws(SQLError) {
     let (argument, scale) = (call.arguments[0], unitScale(of: call))
+    try call.connection.requireNumber(argument)
     let type = sqlite3_value_numeric_type(argument)
     guard type != SQLITE_NULL else { return }
     if type == SQLITE_INTEGER, scale == 0 { return call.finish(call[0]) }

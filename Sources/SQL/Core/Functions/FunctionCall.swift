@@ -41,6 +41,16 @@ struct FunctionCall {
 
   func warn(_ note: String) { connection.notes.insert(note) }
 
+  /// See `SQLConnection.reject`. The error shows the argument at `index`.
+  func reject(_ message: String, at index: Int = 0) throws(SQLError) {
+    try connection.reject(message, value: index < count ? self[index] : .null)
+  }
+
+  func finish(_ text: String) {
+    var text = text
+    text.withUTF8 { finish(.text(RawBytes($0))) }
+  }
+
   /// Returns what `write` appends to an empty buffer. The bytes are valid until the next function uses the buffer.
   func build(_ write: (inout ByteBuffer) throws(SQLError) -> Void) throws(SQLError) -> RawBytes {
     let connection = connection

@@ -7,7 +7,7 @@ enum FunctionCatalog {
   private static let own =
     JSONFunctions.all + TextFunctions.all + TimeFunctions.all + DateFunctions.all
     + RegexFunctions.all + NumberFunctions.scalars + RewriteFunctions.all + DecimalFunctions.all
-    + ownAggregates
+    + CastFunctions.all + UnicodeFunctions.all + CalendarFunctions.all + ownAggregates
   private static let ownAggregates = AggregateFunctions.all + NumberFunctions.aggregates
 
   private static let builtInScalars = StatementOutline.words(
@@ -17,6 +17,10 @@ enum FunctionCatalog {
     pi pow power printf quote radians replace round rtrim sign sin sinh sqrt substr substring tan \
     tanh trim trunc typeof unicode unlikely upper
     """)
+
+  /// The aggregates that binding replaces.
+  static let unboundAggregates = StatementOutline.words(
+    "array_agg bool_and bool_or every json_agg jsonb_agg percentile_cont string_agg")
 
   /// The aggregate and window functions, except `min` and `max`, which are also scalar functions.
   static let aggregates = StatementOutline.words(
@@ -33,29 +37,25 @@ enum FunctionCatalog {
   /// The position of the argument that is a time zone or a pattern.
   static let checkedArguments = [
     "date_trunc": 2, "iso": 1, "ms": 1, "regexp_extract": 1, "regexp_replace": 1, "tumble": 2,
+    "to_local": 1, "from_local": 1,
   ]
 
   private static let deterministic = builtInScalars.union(aggregates).union(own.map(\.name))
 
   /// The functions of other databases, and what to write instead.
   private static let alternatives = [
-    "len": "length()", "char_length": "length()",
-    "string_agg": "group_concat()", "array_agg": "json_group_array()", "if": "iif()",
-    "md5": "sha256()", "list_contains": "array_contains()", "greatest": "max(a, b)",
-    "time_bucket": "tumble(time, '1h')", "least": "min(a, b)", "nvl": "coalesce()",
-    "arg_max": "max_by()", "arg_min": "min_by()", "regexp_like": "text REGEXP pattern",
-    "regexp_matches": "text REGEXP pattern", "contains": "instr() or array_contains()",
-    "strpos": "instr()",
-    "starts_with": "LIKE 'prefix%'", "to_timestamp": "iso()", "unnest": "json_each() in FROM",
+    "len": "length()", "if": "iif()", "md5": "sha256()", "list_contains": "array_contains()",
+    "time_bucket": "tumble(time, '1h')", "nvl": "coalesce()",
+    "arg_max": "max_by()", "arg_min": "min_by()", "regexp_like": "text ~ pattern",
+    "regexp_matches": "text ~ pattern", "contains": "instr() or array_contains()",
+    "unnest": "json_each() in FROM",
     "json_each": "json_each() in FROM", "json_tree": "json_tree() in FROM",
     "json_extract_string": "x->>path", "json_value": "x->>path", "extractjsonfield": "x->>path",
-    "json_keys": "the column key of json_each()", "any": "IN (SELECT value FROM json_each(x))",
-    "json_agg": "json_group_array()", "json_build_object": "json_object()",
-    "to_char": "strftime()", "date_format": "strftime()", "date_part": "strftime()",
-    "from_unixtime": "iso(seconds * 1000)", "any_value": "first()", "quantile_cont": "percentile()",
+    "json_keys": "the column key of json_each()",
+    "to_char": "strftime()", "date_format": "strftime()",
+    "from_unixtime": "to_timestamp()", "any_value": "first()", "quantile_cont": "percentile()",
     "latest_by_offset": "max_by(x, _offset)", "earliest_by_offset": "min_by(x, _offset)",
     "approx_count_distinct": "count(DISTINCT x)", "count_if": "count(*) FILTER (WHERE ...)",
-    "bool_or": "max()", "bool_and": "min()",
   ]
 
   /// - Parameter name: In lowercase.
@@ -67,7 +67,8 @@ enum FunctionCatalog {
   /// Whether a call is one of an aggregate or window function.
   /// - Parameter name: In lowercase.
   static func isAggregate(_ name: String, argumentCount: @autoclosure () -> Int) -> Bool {
-    aggregates.contains(name) || ((name == "min" || name == "max") && argumentCount() == 1)
+    aggregates.contains(name) || unboundAggregates.contains(name)
+      || ((name == "min" || name == "max") && argumentCount() == 1)
   }
 
   /// Returns a name that users cannot write.

@@ -56,6 +56,19 @@ struct CompensatedSum: BitwiseCopyable {
 
   var value: Double { error.isFinite ? rounded + error : rounded }
 
+  /// The sum of numbers that `add(decimal:)` has taken. Their residuals are rounded too, and so never cancel fully.
+  var decimalValue: Double {
+    let sum = value
+    return abs(sum) < abs(error) * (abs(sum) < 1e-18 ? 1e6 : 1e-9) && error.isFinite ? 0 : sum
+  }
+
+  /// Adds the decimal that the number stands for, so that 10.10 and 20.20 give 30.30.
+  @inline(always)
+  mutating func add(decimal number: Double) {
+    add(number)
+    error += DecimalFunctions.residual(of: number)
+  }
+
   @inline(always)
   mutating func add(_ number: Double) {
     let next = rounded + number
@@ -64,7 +77,7 @@ struct CompensatedSum: BitwiseCopyable {
   }
 }
 
-/// As in SQLite, a sum is an integer if all of its values are, and text counts as the number that it starts with.
+/// As in SQLite, a sum is an integer if all of its values are, and text counts as the number that it spells.
 struct Sum: BitwiseCopyable {
   var count: Int64 = 0
   private var reals = CompensatedSum()
@@ -75,12 +88,12 @@ struct Sum: BitwiseCopyable {
   var sum: SQLValue {
     get throws(SQLError) {
       guard !hasOverflowed else { throw .sumOverflow }
-      return count == 0 ? .null : isReal ? .real(reals.value) : .integer(integers)
+      return count == 0 ? .null : isReal ? .real(reals.decimalValue) : .integer(integers)
     }
   }
 
-  var total: SQLValue { .real(count == 0 ? 0 : reals.value) }
-  var mean: SQLValue { count == 0 ? .null : .real(reals.value / Double(count)) }
+  var total: SQLValue { .real(count == 0 ? 0 : reals.decimalValue) }
+  var mean: SQLValue { count == 0 ? .null : .real(reals.decimalValue / Double(count)) }
 
   /// - Parameter sign: -1 removes a value that was added.
   @inline(always)
@@ -88,8 +101,12 @@ struct Sum: BitwiseCopyable {
     let type = sqlite3_value_numeric_type(argument)
     guard type != SQLITE_NULL else { return }
     count += sign
-    reals.add(Double(sign) * sqlite3_value_double(argument))
-    if type != SQLITE_INTEGER { isReal = true }
+    if type == SQLITE_INTEGER {
+      reals.add(Double(sign) * sqlite3_value_double(argument))
+    } else {
+      reals.add(decimal: Double(sign) * sqlite3_value_double(argument))
+      isReal = true
+    }
     guard !isReal else { return }
     let number = sqlite3_value_int64(argument)
     let (next, overflow) =
@@ -105,6 +122,7 @@ struct Sum: BitwiseCopyable {
     sign: Int64
   ) {
     FunctionCall.run(context, count, arguments) { call throws(SQLError) in
+      try call.connection.requireNumber(call.arguments[0])
       try call.state(Self.self)?.pointee.add(call.arguments[0], sign: sign)
     }
   }
@@ -164,6 +182,28 @@ struct Variance: BitwiseCopyable {
       call.finish(
         try call.state(Self.self)?.pointee.result(isSample: isSample, isRoot: isRoot) ?? .null)
     }
+  }
+}
+
+extension SQLConnection {
+  /// Rejects an operand of arithmetic or of a sum that is neither NULL nor a number, as text or otherwise.
+  @inline(always)
+  func requireNumber(_ value: OpaquePointer?) throws(SQLError) {
+    let type = sqlite3_value_type(value)
+    if type == SQLITE_TEXT || type == SQLITE_BLOB { try requireSpelledNumber(value) }
+  }
+
+  private func requireSpelledNumber(_ value: OpaquePointer?) throws(SQLError) {
+    let text = SQLValue.bytes(of: value)
+    guard !JSONNumber.isSpelled(by: text) else { return }
+    let isTime =
+      TimeText(text) != nil || TimeText.resemblesTime(text) || TimeText(timeOfDay: text) != nil
+    try reject(
+      isTime
+        ? "A time is used as a number. Write at + interval '1 hour', or convert it with ms(at)."
+        : "A value that is not a number is used in arithmetic, a sum or a CAST. To ignore such "
+          + "values, write try_cast(x AS numeric). To join text, use || or concat().",
+      value: SQLValue(value))
   }
 }
 

@@ -16,6 +16,13 @@ enum TextFunctions {
   /// Matching takes time in proportion to the pattern's length times the text's, and recurses for each wildcard.
   private static let patternBytesMax = 4096
 
+  static func checkSize(ofPattern pattern: RawBytes) throws(SQLError) {
+    guard pattern.count <= patternBytesMax else {
+      throw SQLError(
+        .failed, "The pattern has \(pattern.count) bytes. The limit is \(patternBytesMax).")
+    }
+  }
+
   private static func like(_ call: FunctionCall) throws(SQLError) {
     var escape: UInt32 = 0
     if call.count == 3 {
@@ -43,10 +50,7 @@ enum TextFunctions {
     _ call: FunctionCall, _ compare: (_ pattern: RawBytes, _ text: UnsafePointer<CChar>) -> Int32
   ) throws(SQLError) {
     guard let pattern = call.text(0), let text = call.text(1) else { return }
-    guard pattern.count <= patternBytesMax else {
-      throw SQLError(
-        .failed, "The pattern has \(pattern.count) bytes. The limit is \(patternBytesMax).")
-    }
+    try checkSize(ofPattern: pattern)
     call.finish(.integer(withCString(text) { compare(pattern, $0) } == 0 ? 1 : 0))
   }
 

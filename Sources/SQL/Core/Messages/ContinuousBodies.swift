@@ -20,6 +20,7 @@ extension StateSize: MessageStruct {
     code(&bytes)
     code(&rows)
     code(&stageRows)
+    code(&failedRows)
   }
 }
 

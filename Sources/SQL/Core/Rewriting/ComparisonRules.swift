@@ -11,14 +11,15 @@ extension StatementRewriter {
         && (comparison.isInequality || (operand.kind != .group && kinds[right] != kinds[left]))
     }
     if isChain, left.kind != .group || kinds[left] != .predicate || kinds[right] != .predicate {
-      checks.notes.insert(
+      noteMistake(
         "A chain such as 1 < x < 5 compares the result of its first comparison, which is 0 or 1. "
-          + "Write 1 < x AND x < 5.")
+          + "Write 1 < x AND x < 5.", at: comparison)
     }
     guard ![left, right].contains(where: { kinds[$0] == .null }) else {
-      guard comparison.name != "is" else { return }
-      checks.notes.insert("A comparison with NULL is never true. Use IS NULL or IS NOT NULL.")
-      return
+      // A filter's parameter is in parentheses, and may be NULL.
+      guard comparison.name != "is", left.name == "null" || right.name == "null" else { return }
+      return noteMistake(
+        "A comparison with NULL is never true. Use IS NULL or IS NOT NULL.", at: comparison)
     }
     if comparison.name == "is", ["true", "false"].contains(right.withoutParentheses.name) {
       return
@@ -122,6 +123,7 @@ extension StatementRewriter {
     if kinds[subject] == .unknown, others.allSatisfy({ isConstant($0) && isInSeconds($0) }) {
       return wrap(subject, as: .seconds)
     }
+    if isOrdered { requireSameType(of: operands) }
     let comparesTimes =
       isOrdered
       ? others.allSatisfy(mayBeTimeText)
@@ -139,6 +141,21 @@ extension StatementRewriter {
     }
     if isOrdered { expect(.ordered, of: origin) }
     for other in others { check(origin, against: names.origin(of: other)) }
+  }
+
+  /// Makes it an error to order text and a number. A ticket converts its values instead.
+  private func requireSameType(of operands: [Expression]) {
+    guard connection.isExact, !connection.isTicket,
+      let known = operands.first(where: { kinds[$0].isNumeric || kinds[$0].isText }),
+      !operands.contains(where: { kinds.converts(names.origin(of: $0)) })
+    else { return }
+    // A call would keep a join from using an index on the field.
+    for operand in operands
+    where kinds[operand] == .unknown && (isConstant(known) || !joinsSources([operand, known])) {
+      wrap(
+        operand, in: RewriteFunctions.sameType, kinds[known].isNumeric ? "1" : "0",
+        label(operand).sqlLiteral)
+    }
   }
 
   /// Whether one side is known to be a time, which the other may spell differently. A join on two fields stays
@@ -204,7 +221,7 @@ extension StatementRewriter {
     guard ![.instant, .duration, .null, .predicate].contains(kinds[operand]) else { return }
     if inner.kind == .literal, tokens[inner.token].kind == .number {
       if Int64(inner.name).map(TimeFunctions.likelySeconds.contains) == true {
-        checks.notes.insert(RewriteFunctions.secondsNote)
+        noteMistake(RewriteFunctions.secondsNote, at: inner)
       }
     } else if kinds[operand] != .text, let source = names.source(of: inner),
       names.stream(of: source) != nil,
@@ -214,6 +231,7 @@ extension StatementRewriter {
       // A call would keep the join from using an index on the field.
       expect(.milliseconds, of: names.origin(of: inner))
     } else {
+      readAsEpochTime(operand)
       wrap(operand, in: RewriteFunctions.comparedTime)
     }
   }
@@ -238,9 +256,14 @@ extension StatementRewriter {
       } else if kind == .unknown, otherKind.isText || otherKind.isNumeric {
         expect(otherKind.isText ? .text : .number, of: one)
       } else if kind.isText, otherKind.isNumeric {
-        checks.notes.insert(
+        let message =
           "Text is compared with a number, which it never equals and always exceeds. Convert one "
-            + "side, as in CAST(strftime('%H', x) AS INTEGER) > 12 or ms('2026-01-31').")
+          + "side, as in CAST(strftime('%H', x) AS INTEGER) > 12 or ms('2026-01-31')."
+        guard let text = one.expression, !connection.isTicket else {
+          checks.notes.insert(message)
+          continue
+        }
+        noteMistake(message, at: text)
       }
     }
     guard kinds[left] == .unknown, kinds[right] == .unknown, let first = probe(for: left),

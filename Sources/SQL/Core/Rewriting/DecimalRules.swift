@@ -1,4 +1,4 @@
-// Makes sums, differences and products of declared decimal columns exact.
+// Makes sums, differences and products of decimals exact.
 import Wire
 
 extension StatementRewriter {
@@ -24,16 +24,27 @@ extension StatementRewriter {
   }
 
   func isExactOperation(_ expression: Expression) -> Bool {
-    exactOperations.contains(ObjectIdentifier(expression))
+    exactOperations.contains(ObjectIdentifier(expression)) || mayComputeWithDecimals(expression)
+  }
+
+  /// An undeclared number is a decimal if it has up to 15 digits. `difference` handles two operands that may be times.
+  private func mayComputeWithDecimals(_ operation: Expression) -> Bool {
+    let operands = operation.children
+    guard connection.isExact, DecimalFunctions.Operation(symbol: operation.name) != nil,
+      operation.name != "-" || !operands.allSatisfy(mayBeText)
+    else { return false }
+    return operands.allSatisfy { ![.instant, .duration, .floating].contains(kinds[$0]) }
+      && !operands.allSatisfy { Int64($0.name) != nil || ["_offset", "_shard"].contains($0.name) }
   }
 
   func rewriteExactOperation(_ expression: Expression) {
     guard let operation = DecimalFunctions.Operation(symbol: expression.name) else { return }
-    for operand in expression.children where mayBeText(operand) { wrap(operand, as: .number) }
+    checkIsNotDate(expression)
+    let isDeclared = exactOperations.contains(ObjectIdentifier(expression))
     edits.replace(expression.token, with: ",")
     edits.wrap(
-      expression.range, DecimalFunctions.compute + "(", ", \(operation.rawValue))",
-      isInnermost: true)
+      expression.range, DecimalFunctions.compute + "(",
+      ", \(operation.rawValue), \(isDeclared ? "1" : "0"))", isInnermost: true)
   }
 
   /// Does nothing unless the call of `sum` or `total` adds decimals.

@@ -2,6 +2,18 @@
 import Wire
 
 extension StatementRewriter {
+  /// The position of the argument that is a time.
+  private static let timeArguments = [
+    "add_interval": 0, "cast_time": 0, "date": 0, "date_part": 1, "date_trunc": 1, "datetime": 0,
+    "from_local": 0, "iso": 0, "ms": 0, "strftime": 1, "time": 0, "to_local": 0, "tumble": 0,
+  ]
+
+  /// Lets the magnitude of a field's number decide its unit. A computed number is always in milliseconds.
+  func readAsEpochTime(_ value: Expression) {
+    guard connection.isExact, kinds[value] == .unknown else { return }
+    wrap(value, in: RewriteFunctions.epochTime)
+  }
+
   func rewriteOperation(_ operation: Expression) {
     let (left, right) = (operation.children[0], operation.children[1])
     switch operation.name {
@@ -20,24 +32,24 @@ extension StatementRewriter {
         edits.wrap(decimal.range, "CAST(", "AS REAL)")
       }
     case "||":
-      if kinds[left] == .predicate, kinds[right] == .predicate { checks.notes.insert(Self.orNote) }
+      if kinds[left] == .predicate, kinds[right] == .predicate { noteMistake(Self.orNote, at: operation) }
       guard [left, right].allSatisfy({ kinds[$0] == .unknown || isJSONLiteral($0) }) else { break }
       for operand in [left, right] { expect(.joined, of: names.origin(of: operand)) }
     case "and", "or":
       guard kinds[left] == .plainText || kinds[right] == .plainText else { break }
-      checks.notes.insert(
+      noteMistake(
         "Text is used as a condition, as in x = 'a' OR 'b', where it counts as false. Write "
-          + "x IN ('a', 'b').")
+          + "x IN ('a', 'b').", at: operation)
     default: break
     }
   }
 
-  /// Warns about `WHERE a || b`.
+  /// Finds `WHERE a || b`.
   func checkConditions(of select: Select) {
     let conditions = [select.condition, select.having] + select.sources.map(\.condition)
     for condition in conditions.compactMap({ $0 })
     where condition.operands(of: "and").contains(where: { $0.kind == .infix && $0.name == "||" }) {
-      checks.notes.insert(Self.orNote)
+      noteMistake(Self.orNote, at: condition)
     }
     for case let condition? in conditions {
       condition.forEach { part in
@@ -45,7 +57,7 @@ extension StatementRewriter {
         guard part.isComparison, let inner = part.children.first, inner.isComparison,
           inner.children[1].name == "||"
         else { return }
-        checks.notes.insert(Self.orNote)
+        noteMistake(Self.orNote, at: inner.children[1])
       }
     }
   }
@@ -61,7 +73,15 @@ extension StatementRewriter {
   func rewriteCall(_ call: Expression) {
     let arguments = call.children
     guard let first = arguments.first else { return }
+    if let position = Self.timeArguments[call.name], position < arguments.count,
+      call.name != "tumble" || arguments.count > 1 && kinds[arguments[1]].isText,
+      !arguments.contains(where: { ["unixepoch", "julianday", "auto"].contains($0.name) })
+    {
+      readAsEpochTime(arguments[position])
+    }
     switch call.name {
+    case "text_like" where connection.isTicket, "text_ilike" where connection.isTicket:
+      escapeValues(inPattern: arguments[1], isGlob: false)
     case "like" where connection.isTicket, "glob" where connection.isTicket:
       escapeValues(inPattern: first, isGlob: call.name == "glob")
     case "json_extract": rewriteLookup(call)
@@ -72,9 +92,7 @@ extension StatementRewriter {
       if kinds[arguments[1]].isNumeric { probe.uses.insert(.number) }
       edits.replace(call.token, with: RewriteFunctions.arrayContains)
       edits.replace(call.range.upperBound, with: ", \(probe.index))")
-    case "sum", "avg", "total":
-      expect(.summed, of: names.origin(of: first))
-      rewriteDecimalSum(call)
+    case "sum", "avg", "total": rewriteDecimalSum(call)
     case "min", "max":
       expect(.ordered, of: names.origin(of: first))
       if connection.isTicket { matchTypes(ofExtreme: arguments) }
@@ -162,30 +180,38 @@ extension StatementRewriter {
   func isDecimal(_ expression: Expression) -> Bool {
     let inner = expression.withoutParentheses
     if kinds[inner] == .decimal || decimals?[inner].isDecimal == true { return true }
+    if inner.kind == .call, ["date_part", "interval_part"].contains(inner.name) { return true }
     if inner.kind == .cast { return ["decimal", "number", "numeric"].contains(inner.name) }
     let keepsType =
       inner.kind == .call
-      ? ["abs", "coalesce", "max", "min", "nullif", "sum"].contains(inner.name)
+      ? ["abs", "coalesce", "max", "min", "nonzero", "nullif", "sum"].contains(inner.name)
       : [.infix, .prefix].contains(inner.kind) && ["+", "-", "*"].contains(inner.name)
     if keepsType { return inner.children.contains(where: isDecimal) }
     return inner.kind == .column && names.origin(of: inner).expression?.kind == .cast
       && names.origin(of: inner).expression.map(isDecimal) == true
   }
 
-  /// SQLite would compute with the number at the start of text, such as the year of a time.
-  private func rewriteSum(_ sum: Expression) {
-    let (left, right) = (sum.children[0], sum.children[1])
+  func checkIsNotDate(_ sum: Expression) {
     if sum.range.count == 5, case let written = text.source(of: Range(sum.range)),
       written.utf8.count == 10, ValueKind(text: written) == .timeText
     {
-      checks.notes.insert("\(written) is a subtraction. For a date, write '\(written)'.")
+      noteMistake("\(written) is a subtraction. For a date, write '\(written)'.", at: sum)
     }
+  }
+
+  /// SQLite would compute with the number at the start of text, such as the year of a time.
+  private func rewriteSum(_ sum: Expression) {
+    let (left, right) = (sum.children[0], sum.children[1])
+    checkIsNotDate(sum)
     if sum.name == "-", mayBeText(left), mayBeText(right) {
       edits.replace(sum.token, with: ",")
       return edits.wrap(sum.range, RewriteFunctions.difference + "(", ")", isInnermost: true)
     }
     for (operand, other) in [(left, right), (right, left)] where mayBeText(operand) {
-      wrap(operand, as: [.instant, .duration].contains(kinds[other]) ? .milliseconds : .number)
+      let isTime = [.instant, .duration].contains(kinds[other])
+      // The operand beside a time can be a duration, whose magnitude says nothing.
+      if kinds[other] == .duration { readAsEpochTime(operand) }
+      wrap(operand, as: isTime ? .milliseconds : .number)
     }
   }
 

@@ -83,7 +83,9 @@ final class GroupTable {
       guard sqlite3_value_type(argument) != SQLITE_NULL else { continue }
       switch function {
       case .count: state(Int64.self, of: bucket, distance).pointee += 1
-      case .sum, .total, .avg: state(Sum.self, of: bucket, distance).pointee.add(argument)
+      case .sum, .total, .avg:
+        try call.connection.requireNumber(argument)
+        state(Sum.self, of: bucket, distance).pointee.add(argument)
       case .min, .max:
         let best = state(OpaquePointer?.self, of: bucket, distance)
         try choose(argument, highest: function == .max, over: &best.pointee, call)

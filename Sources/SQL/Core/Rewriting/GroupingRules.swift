@@ -1,4 +1,4 @@
-// Warns about columns that are neither grouped nor aggregated, and makes simple grouping avoid the sorter.
+// Rejects columns that are neither grouped nor aggregated, and makes simple grouping avoid the sorter.
 import Wire
 
 extension StatementRewriter {

@@ -18,6 +18,8 @@ enum RewriteFunctions {
   static let comparedTime = FunctionCatalog.internalName("compared")
   static let timeKey = FunctionCatalog.internalName("time_key")
   static let arrayContains = FunctionCatalog.internalName("array_contains")
+  static let sameType = FunctionCatalog.internalName("same_type")
+  static let epochTime = FunctionCatalog.internalName("epoch_time")
   static let term = FunctionCatalog.internalName("term")
   static let difference = FunctionCatalog.internalName("difference")
   static let scaled = FunctionCatalog.internalName("scaled")
@@ -45,6 +47,8 @@ enum RewriteFunctions {
     SQLFunction(TicketFunctions.literal, 2) {
       FunctionCall.run($0, $1, $2, TicketFunctions.escape)
     },
+    SQLFunction(sameType, 3) { FunctionCall.run($0, $1, $2, RewriteFunctions.requireType) },
+    SQLFunction(epochTime, 1) { FunctionCall.run($0, $1, $2, RewriteFunctions.scaleEpochTime) },
     SQLFunction(term, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.convertTerm) },
     SQLFunction(difference, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.subtract) },
     SQLFunction(scaled, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.scale) },
@@ -75,14 +79,8 @@ enum RewriteFunctions {
     "A time in milliseconds is compared with a number that looks like seconds, such as the result "
     + "of unixepoch(). Multiply it by 1000, or use ms()."
   private static let comparedTextNote =
-    "A time in milliseconds is compared with text that is not a time, and text is greater than "
-    + "every number. Write a time such as '2026-01-31T12:00:00Z', or ms('now') - ms('1h')."
-  private static let timeTermNote =
-    "A time in text counts as the number at its start in arithmetic. Convert it with ms(), as in "
-    + "ms(at) + ms('1h'), or use date(at, '+1 day')."
-  private static let textTermNote =
-    "Text that is not a number counts as 0, or as the number at its start, in arithmetic and "
-    + "CAST. To join text, use concat(), or || with the arithmetic in parentheses."
+    "A time is compared with text that is not a time. Write a time such as "
+    + "'2026-01-31T12:00:00Z', or now() - interval '1 hour'."
   /// The years 2011 to 2033. A wider range would include more durations in milliseconds.
   private static let recentSeconds: Range<Int64> = 1_300_000_000..<2_000_000_000
 
@@ -93,15 +91,42 @@ enum RewriteFunctions {
       if let time = TimeText(text)?.milliseconds ?? call.currentTime(named: text) {
         return call.finish(.integer(time))
       }
-      call.warn(comparedTextNote)
+      try call.reject(comparedTextNote)
     case .integer(let number) where TimeFunctions.likelySeconds.contains(number):
-      call.warn(secondsNote)
+      try call.reject(secondsNote)
     case .real(let number)
     where abs(number) < 1e15 && TimeFunctions.likelySeconds.contains(Int64(number)):
-      call.warn(secondsNote)
+      try call.reject(secondsNote)
     default: break
     }
     call.finishWithFirstArgument()
+  }
+
+  /// Takes an operand of an inequality, whether the other one is a number, and the operand's label.
+  private static func requireType(_ call: FunctionCall) throws(SQLError) {
+    let type = sqlite3_value_type(call.arguments[0])
+    let expectsNumber = sqlite3_value_int(call.arguments[1]) != 0
+    if expectsNumber ? type == SQLITE_TEXT : type <= SQLITE_FLOAT {
+      let label = call.text(2)?.string ?? ""
+      try call.reject(
+        expectsNumber
+          ? "\(label) is text, but is compared with a number. Write CAST(\(label) AS numeric), or "
+            + "try_cast to ignore the values that are not numbers."
+          : "\(label) is a number or a boolean, but is compared with text. Remove the quotes, or "
+            + "convert one side with CAST or ms().")
+    }
+    call.finishWithFirstArgument()
+  }
+
+  /// Converts seconds, microseconds and nanoseconds of the years 2001 to 2286 to milliseconds.
+  private static func scaleEpochTime(_ call: FunctionCall) throws(SQLError) {
+    let value = call[0]
+    switch value.number ?? 0 {
+    case 1e9..<1e10: call.finish(.integer(Int64(((value.number ?? 0) * 1000).rounded())))
+    case 1e15..<1e16: call.finish(.integer(sqlite3_value_int64(call.arguments[0]) / 1000))
+    case 1e18..<9.2e18: call.finish(.integer(sqlite3_value_int64(call.arguments[0]) / 1_000_000))
+    default: call.finishWithFirstArgument()
+    }
   }
 
   private static func normalizeTime(_ call: FunctionCall) throws(SQLError) {
@@ -116,26 +141,20 @@ enum RewriteFunctions {
       if role == .milliseconds || role == .seconds, let time = TimeText(text)?.milliseconds {
         return call.finish(role == .seconds ? .real(Double(time) / 1000) : .integer(time))
       }
-      if role == .seconds { call.warn(comparedTextNote) } else { check(term: text, call) }
+      if role == .seconds { try call.reject(comparedTextNote) }
+      try call.connection.requireNumber(call.arguments[0])
+    case (.json, _), (.blob, _): try call.connection.requireNumber(call.arguments[0])
     case (.integer(let number), .milliseconds)
     where recentSeconds.contains(number) && !number.isMultiple(of: CalendarUnit.day):
       call.warn(
         "Milliseconds are added to or subtracted from a number that looks like a time in seconds. "
           + "Multiply it by 1000.")
-    case (.integer(100_000_000_000...), .seconds): call.warn(secondsNote)
+    case (.integer(100_000_000_000...), .seconds): try call.reject(secondsNote)
     case (.real(let number), .integer) where number != number.rounded():
-      call.warn("The operator % drops the fractions of its operands. To keep them, use mod(x, y).")
+      try call.reject("The operator % needs integers. For other numbers, use mod(x, y).")
     default: break
     }
     call.finishWithFirstArgument()
-  }
-
-  private static func check(term text: RawBytes, _ call: FunctionCall) {
-    if TimeText(text) != nil || TimeText.resemblesTime(text) || TimeText(timeOfDay: text) != nil {
-      call.warn(timeTermNote)
-    } else if !JSONNumber.isSpelled(by: text) {
-      call.warn(textTermNote)
-    }
   }
 
   /// Two dates differ by days, as in PostgreSQL, and other times by milliseconds.
@@ -146,11 +165,11 @@ enum RewriteFunctions {
     {
       return call.finish(.integer(result))
     }
-    if case .real(let first) = left, let second = right.number {
-      return call.finish(.real(first - second))
-    }
-    if case .real(let second) = right, let first = left.number {
-      return call.finish(.real(first - second))
+    if let first = left.number, let second = right.number,
+      call.arguments.contains(where: { sqlite3_value_type($0) == SQLITE_FLOAT })
+    {
+      let exact = call.connection.isExact ? DecimalFunctions.difference(first, second) : nil
+      return call.finish(.real(exact ?? first - second))
     }
     if case .null = left { return }
     if case .null = right { return }
@@ -164,7 +183,7 @@ enum RewriteFunctions {
       let areDates = times.allSatisfy { $0?.hasTimeOfDay == false }
       return call.finish(.integer((first - second) / (areDates ? CalendarUnit.day : 1)))
     }
-    for case let text? in texts { check(term: text, call) }
+    for argument in call.arguments { try call.connection.requireNumber(argument) }
     try call.finish(bySQLite: "SELECT ?1 - ?2")
   }
 

@@ -35,6 +35,8 @@ package final class StatementRewriter {
   var hasAddedAggregate = false
   /// The scale of each sum of decimals, by the token of its function's name.
   var scalesOfSums: [Int: Int] = [:]
+  /// A mistake that is visible in the text, with its byte offset.
+  private(set) var firstMistake: (message: String, offset: Int)?
   private(set) lazy var exactOperations = findExactOperations()
   /// How many sources read each subquery.
   private(set) lazy var readerCounts = Dictionary(
@@ -132,6 +134,12 @@ package final class StatementRewriter {
     return edits.result
   }
 
+  /// The mistake is an error in a new statement, and a warning in a stored one.
+  func noteMistake(_ message: String, at expression: Expression) {
+    firstMistake = firstMistake ?? (message, tokens[expression.token].range.lowerBound)
+    checks.notes.insert(message)
+  }
+
   func wrap(_ expression: Expression, in function: String, _ arguments: String...) {
     edits.wrap(expression.range, function + "(", arguments.map { ", " + $0 }.joined() + ")")
   }
@@ -186,8 +194,8 @@ package final class StatementRewriter {
     case .conditional where tokens[expression.token + 1].syntax != "when":
       let cases = stride(from: 1, to: children.count - 1, by: 2).map { children[$0] }
       compare(children[0], with: cases, isOrdered: false)
-    case .infix where connection.isTicket && ["like", "glob"].contains(expression.name):
-      escapeValues(inPattern: children[1], isGlob: expression.name == "glob")
+    case .infix where connection.isTicket && expression.name == "glob":
+      escapeValues(inPattern: children[1], isGlob: true)
     case .infix where expression.isComparison: rewriteComparison(expression)
     case .infix where isExactOperation(expression): rewriteExactOperation(expression)
     case .infix: rewriteOperation(expression)

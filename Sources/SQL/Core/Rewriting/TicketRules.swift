@@ -6,7 +6,7 @@ extension StatementRewriter {
   /// Bounds the growth of nested comparisons, each of which repeats its subject.
   private static let repeatedBytesMax = 8192
   private static let textKeepingFunctions = StatementOutline.words(
-    "coalesce concat concat_ws format ifnull lower printf upper")
+    "coalesce concat concat_ws format ifnull lower printf unicode_lower unicode_upper upper")
 
   /// Gives each value the type that the subject has in the current row.
   func matchTypes(of values: [Expression], to subject: Expression, isOrdered: Bool) {
@@ -31,7 +31,7 @@ extension StatementRewriter {
   /// Leaves only the wildcards that the pattern has as plain text, unless it is one parameter or field as a whole.
   func escapeValues(inPattern pattern: Expression, isGlob: Bool) {
     var whole = pattern.withoutParentheses
-    while whole.kind == .call, ["lower", "upper"].contains(whole.name) {
+    while whole.kind == .call, ["unicode_lower", "unicode_upper"].contains(whole.name) {
       whole = whole.children[0].withoutParentheses
     }
     let isField = whole.kind == .column && names.origin(of: whole).expression == nil
@@ -55,7 +55,7 @@ enum TicketFunctions {
   static let typed = FunctionCatalog.internalName("typed")
   static let literal = FunctionCatalog.internalName("literal")
   /// Escapes the next character of a `LIKE` pattern, whatever its `ESCAPE` is.
-  private static let marker: Unicode.Scalar = "\u{1}"
+  static let marker: Unicode.Scalar = "\u{1}"
 
   /// Takes a value, the subject that it is compared with, and whether the comparison is an inequality.
   static func convert(_ call: FunctionCall) throws(SQLError) {

@@ -6,7 +6,7 @@ final class ValueProbe {
   enum Use {
     /// Compared with a value of that kind.
     case text, number, milliseconds, key
-    case ordered, summed
+    case ordered
     /// An operand of `||`.
     case joined
     /// The order of a window whose frame is a `RANGE` of distances.
@@ -83,11 +83,6 @@ final class ValueProbe {
         isContainer && !uses.isDisjoint(with: [.text, .number]),
         "objects or arrays, which never equal text or a number. Use ->> to compare a part, or "
           + "array_contains()."
-      ),
-      (
-        (isText || isContainer) && uses.contains(.summed),
-        "text, objects or arrays, which a sum or average counts as 0 unless they start with a "
-          + "number."
       ),
       (
         isContainer && uses.contains(.joined),

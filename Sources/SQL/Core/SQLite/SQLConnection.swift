@@ -10,6 +10,10 @@ final class SQLConnection {
   let isDeterministic: Bool
   /// Whether the statements decide what the holder of a ticket may see. See TicketRules.swift.
   var isTicket = false
+  /// See `BoundStatement.isExact`.
+  var isExact = true
+  /// Set while a view retracts a row. The row's values must not prevent that, so they cause no errors.
+  var isRetracting = false
   var deadline = Deadline.never
   /// The value of `ms('now')`, which is the same throughout a statement.
   var statementTime = Timestamp(milliseconds: 0)
@@ -69,6 +73,17 @@ final class SQLConnection {
   @inline(always)
   static func from(_ pointer: UnsafeMutableRawPointer?) -> SQLConnection {
     Unmanaged.fromOpaque(pointer.unsafelyUnwrapped).takeUnretainedValue()
+  }
+
+  /// Fails the statement because of a value. If this returns, the caller continues with SQLite's result or NULL.
+  func reject(_ message: String, value: SQLValue = .null) throws(SQLError) {
+    guard !isRetracting else { return }
+    guard isExact else { return _ = notes.insert(message) }
+    var shown = ByteBuffer()
+    _ = value.writeJSON(into: &shown)
+    if case .null = value { throw SQLError(.failed, message) }
+    let text = String(buffer: shown.getSlice(at: 0, length: 80) ?? shown)
+    throw SQLError(.failed, "\(message) The value is \(text)\(shown.readableBytes > 80 ? "…" : ".")")
   }
 
   /// Returns 1 to stop the statement.

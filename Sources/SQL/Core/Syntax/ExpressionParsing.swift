@@ -1,18 +1,40 @@
-// Parses expressions by the precedence of SQLite's operators.
+// Parses expressions by the precedence of their operators.
+import Wire
 
 extension SyntaxParser {
   private enum Level {
     static let not = 2
     static let equality = 3
     static let concatenation = 8
-    static let sign = 10
+    static let sign = 12
   }
 
-  private static let levels = Dictionary(
-    uniqueKeysWithValues: [
+  private static func levels(_ higher: [String]) -> [String: Int] {
+    let lower = [
       "or", "and", "", "= == != <> is in like glob regexp match between isnull notnull not",
-      "< <= > >=", "& | << >>", "+ -", "* / %", "|| -> ->>", "collate",
-    ].enumerated().flatMap { level, words in StatementOutline.words(words).map { ($0, level) } })
+      "< <= > >=",
+    ]
+    return Dictionary(
+      uniqueKeysWithValues: (lower + higher).enumerated().flatMap { level, words in
+        StatementOutline.words(words).map { ($0, level) }
+      })
+  }
+
+  private static let boundLevels = levels(["& | << >>", "+ -", "* / %", "|| -> ->>", "collate"])
+  /// Unlike in PostgreSQL, a path binds more tightly than arithmetic and as tightly as `::`.
+  private static let unboundLevels = levels([
+    "& | << >> ||", "+ -", "* / %", "^", "-> ->> :: at", "collate",
+  ])
+
+  /// The level of the operator at the current position.
+  private var level: Int? {
+    guard isUnbound else { return Self.boundLevels[peek()] }
+    if peek() == "ilike" || peek() == "~" || peek() == "!" && peek(1) == "~" {
+      return Level.equality
+    }
+    return peek() == "at" && (peek(1), peek(2)) != ("time", "zone")
+      ? nil : Self.unboundLevels[peek()]
+  }
 
   func expressions(in select: Select) throws(Failure) -> [Expression] {
     try list { () throws(Failure) in try expression(in: select) }
@@ -27,13 +49,13 @@ extension SyntaxParser {
     height = 0
     defer { height = max(height, siblingHeight) }
     var left = try operand(in: select)
-    while let level = Self.levels[peek()], level >= lowest {
+    while let level, level >= lowest {
       left = try operation(after: left, level: level)
     }
     return left
   }
 
-  private func node(
+  func node(
     _ kind: Expression.Kind, from start: Int, token: Int, _ children: [Expression] = [],
     in select: Select
   ) throws(Failure) -> Expression {
@@ -46,7 +68,11 @@ extension SyntaxParser {
 
   private func operation(after left: Expression, level: Int) throws(Failure) -> Expression {
     let select = left.select
-    skip("not")
+    if !skip("!"), skip("not"),
+      !["in", "like", "ilike", "glob", "regexp", "match", "between", "null"].contains(peek())
+    {
+      throw Failure()
+    }
     guard position < tokens.count else { throw Failure() }
     let (token, syntax) = (position, peek())
     position += 1
@@ -55,6 +81,9 @@ extension SyntaxParser {
     }
     switch syntax {
     case "null", "isnull", "notnull": return try finish(.postfix, [])
+    case "::": return try cast(left, from: left.range.lowerBound, to: typeName())
+    case "at": position += 2
+    case "~": skip("*")
     case "collate":
       try name()
       return try finish(.collate, [])
@@ -80,7 +109,7 @@ extension SyntaxParser {
     default: break
     }
     var operands = [try expression(in: select, from: level + 1)]
-    if syntax == "||", [.column, .call, .group].contains(operands[0].kind) {
+    if !isUnbound, syntax == "||", [.column, .call, .group].contains(operands[0].kind) {
       // SQLite would apply the path in `a || b->>'c'` to the joined text.
       while peek() == "->" || peek() == "->>" {
         operands[0] = try operation(after: operands[0], level: Level.concatenation)
@@ -95,6 +124,7 @@ extension SyntaxParser {
 
   private func operand(in select: Select) throws(Failure) -> Expression {
     guard position < tokens.count else { throw Failure() }
+    if isUnbound, let form = try postgresOperand(in: select) { return form }
     let (start, token) = (position, tokens[position])
     position += 1
     func finish(_ kind: Expression.Kind, _ children: [Expression] = []) throws(Failure)
@@ -106,12 +136,13 @@ extension SyntaxParser {
     case "-", "+", "~": return try finish(.prefix, [expression(in: select, from: Level.sign)])
     case "not": return try finish(.prefix, [expression(in: select, from: Level.not)])
     case "case": return try conditional(from: start, in: select)
-    case "cast" where skip("("):
+    case "cast" where skip("("), "try_cast" where skip("("):
       let value = try expression(in: select)
       try expect("as")
       let type = position
       try skipToClosingParenthesis()
-      return try node(.cast, from: start, token: type, [value], in: select)
+      guard type < position - 1 else { throw Failure() }
+      return try cast(value, from: start, to: type..<position - 1)
     case "exists" where skip("("), "(" where startsQuery:
       let query = try query(parent: select.query, outer: select)
       try expect(")")
@@ -157,7 +188,13 @@ extension SyntaxParser {
   private func call(from start: Int, in select: Select) throws(Failure) -> Expression {
     if !skip("all") { skip("distinct") }
     let arguments = skip("*") || peek() == ")" ? [] : try expressions(in: select)
+    var order = try orderTerms(in: select)
     try expect(")")
+    if peek(1) == "group", peek(2) == "(", skip("within") {
+      position += 2
+      order = try orderTerms(in: select)
+      try expect(")")
+    }
     var filter: Expression?
     var window: Window?
     if peek(1) == "(", skip("filter") {
@@ -177,7 +214,7 @@ extension SyntaxParser {
       }
     }
     let call = try node(.call, from: start, token: start, arguments, in: select)
-    (call.filter, call.window) = (filter, window)
+    (call.filter, call.window, call.order) = (filter, window, order)
     return call
   }
 }

@@ -1,4 +1,5 @@
 // Traces a name to the table, field or result column that SQLite binds it to.
+import Wire
 
 package final class NameResolver {
   /// Where a value comes from, after following parentheses, aliases and the columns of subqueries.
@@ -36,7 +37,7 @@ package final class NameResolver {
 
   /// Returns the subquery or common table expression that a source reads, and its explicit column names.
   package func subquery(of source: Source) -> (columns: [Int], query: Query)? {
-    if case .subquery(let query) = source.kind { return ([], query) }
+    if case .subquery(let query) = source.kind { return (source.columnTokens, query) }
     guard case .named = source.kind else { return nil }
     let name = folded(source.range.lowerBound)
     return sequence(first: source.select.query, next: \.parent).lazy

@@ -1,4 +1,5 @@
-// Parses SQLite's SELECT statements. SQLite still decides what is valid, so a failure has no message.
+// Parses SELECT statements, both as users write them and after binding. `SQLText.explain` words a failure.
+import Wire
 
 package struct SyntaxTree {
   package let root: Query
@@ -7,9 +8,11 @@ package struct SyntaxTree {
 
   package var selects: [Select] { queries.flatMap(\.selects) }
 
-  /// Returns nil if the tokens are not one statement.
-  init?(_ tokens: [SQLToken]) {
-    let parser = SyntaxParser(tokens)
+  /// Returns nil if the tokens are not one statement in SQLite's grammar.
+  init?(_ tokens: [SQLToken]) { self.init(SyntaxParser(tokens, isUnbound: false)) }
+
+  /// After a failure, the parser's position is the first token that does not fit.
+  init?(_ parser: SyntaxParser) {
     guard let root = try? parser.query(parent: nil, outer: nil), parser.isAtEnd else { return nil }
     self.root = root
     queries = parser.queries
@@ -28,6 +31,8 @@ final class SyntaxParser {
     StatementOutline.words("cast current_date current_time current_timestamp raise"))
 
   let tokens: [SQLToken]
+  /// Whether to accept PostgreSQL's forms and precedence too.
+  let isUnbound: Bool
   var position = 0
   var nesting = 0
   /// The levels of the current expression so far, including those in its subqueries, filters and windows. Its limit
@@ -35,7 +40,7 @@ final class SyntaxParser {
   var height = 0
   private(set) var queries: [Query] = []
 
-  init(_ tokens: [SQLToken]) { self.tokens = tokens }
+  init(_ tokens: [SQLToken], isUnbound: Bool) { (self.tokens, self.isUnbound) = (tokens, isUnbound) }
 
   var isAtEnd: Bool { tokens[position...].allSatisfy { $0.syntax == ";" } }
   var startsQuery: Bool { position < tokens.count && tokens[position].startsQuery }
@@ -92,17 +97,33 @@ final class SyntaxParser {
     last.currentClause = .orderBy
     query.order = try orderTerms(in: last)
     last.currentClause = .other
-    if skip("limit") {
-      query.limits = [try expression(in: last)]
-      if skip("offset") {
-        query.limits.append(try expression(in: last))
-      } else if skip(",") {
-        query.limits.insert(try expression(in: last), at: 0)
-      }
-    }
+    try limits(of: query, in: last)
     query.range = start...(position - 1)
     queries.append(query)
     return query
+  }
+
+  private func limits(of query: Query, in select: Select) throws(Failure) {
+    let start = position
+    var count: Expression?
+    func offset() throws(Failure) {
+      guard query.offset == nil, skip("offset") else { return }
+      query.offset = try expression(in: select)
+      if !skip("rows") { skip("row") }
+    }
+    try offset()
+    if skip("limit") {
+      if !skip("all") { count = try expression(in: select) }
+      if query.offset == nil, skip(",") { (query.offset, count) = (count, try expression(in: select)) }
+    } else if skip("fetch") {
+      if !skip("first") { try expect("next") }
+      if !["row", "rows"].contains(peek()) { count = try expression(in: select) }
+      if !skip("rows") { try expect("row") }
+      try expect("only")
+    }
+    try offset()
+    query.limits = [count, query.offset].compactMap { $0 }
+    query.limitTokens = start..<position
   }
 
   func orderTerms(in select: Select) throws(Failure) -> [OrderTerm] {
@@ -173,14 +194,25 @@ final class SyntaxParser {
   }
 
   private func select(in query: Query) throws(Failure) -> Select {
-    let select = Select(in: query)
+    let (select, start) = (Select(in: query), position)
+    defer { select.range = start...max(start, position - 1) }
     if skip("values") {
       select.rows = try expressions(in: select)
       return select
     }
     try expect("select")
     select.isDistinct = !skip("all") && skip("distinct")
+    if select.isDistinct, skip("on") {
+      try expect("(")
+      // Like the terms of ORDER BY, these can name a result column.
+      select.currentClause = .orderBy
+      select.distinctTerms = try expressions(in: select)
+      select.currentClause = .result
+      try expect(")")
+    }
+    let first = position
     select.results = try list { () throws(Failure) in try result(in: select) }
+    select.resultRange = first...(position - 1)
     select.currentClause = .from
     if skip("from") { try joins(in: select) }
     select.sourcesEnd = position - 1
@@ -215,8 +247,16 @@ final class SyntaxParser {
 
   private func alias() throws(Failure) -> Int? {
     if skip("as") { return try name() }
-    let startsClause = Self.joinWords.contains(peek()) || (peek() == "window" && peek(2) == "as")
+    let startsClause =
+      Self.joinWords.contains(peek()) || (peek() == "window" && peek(2) == "as")
+      || isUnbound && startsLimit
     return isAtName && !startsClause ? try name() : nil
+  }
+
+  private var startsLimit: Bool {
+    peek() == "fetch" && ["first", "next"].contains(peek(1))
+      || peek() == "offset" && position + 1 < tokens.count
+        && [.number, .parameter].contains(tokens[position + 1].kind)
   }
 
   private func joins(in select: Select) throws(Failure) {
@@ -228,7 +268,11 @@ final class SyntaxParser {
       if words.contains("left") || words.contains("full") { source.isOptional = true }
       if skip("on") {
         let condition = try expression(in: select)
-        if source.condition == nil { source.condition = condition }
+        if source.condition == nil {
+          source.condition = condition
+        } else {
+          select.groupConditions.append(condition)
+        }
       } else if skip("using") {
         try expect("(")
         for name in try namesInParentheses() {
@@ -269,9 +313,11 @@ final class SyntaxParser {
       }
     }
     qualifier = try alias() ?? qualifier
+    var columns: [Int] = []
+    if case .subquery = kind, qualifier != nil, skip("(") { columns = try namesInParentheses() }
     if skip("not") { try expect("indexed") }
     let source = Source(kind, start...(position - 1), in: select)
-    source.qualifier = qualifier
+    (source.qualifier, source.columnTokens) = (qualifier, columns)
     select.sources.append(source)
   }
 }

@@ -1,4 +1,5 @@
 // The structure of a statement. All positions are indices of its tokens.
+import Wire
 
 package final class Expression {
   package enum Kind {
@@ -9,6 +10,8 @@ package final class Expression {
     /// `x BETWEEN a AND b` and `x IN (...)`. The first child is `x`.
     case between, membership
     case subquery, exists
+    /// `ARRAY[...]`, and the `ANY (...)` or `ALL (...)` after a comparison. A bound statement has neither.
+    case array, quantifier
   }
 
   package let kind: Kind
@@ -21,6 +24,10 @@ package final class Expression {
   package var query: Query?
   package var filter: Expression?
   package var window: Window?
+  /// The order of an aggregate's input, from `ORDER BY` or `WITHIN GROUP`.
+  var order: [OrderTerm] = []
+  /// The tokens of a cast's type.
+  var typeTokens = 0..<0
   /// The possible results of `CASE`, which are among `children`.
   var branches: [Expression] = []
   /// Whether the expression needs parentheses, because SQLite would group its tokens differently.
@@ -58,8 +65,9 @@ package final class Expression {
 
   /// The children, and the expressions of a call's filter and window. Subqueries are not entered.
   package var parts: [Expression] {
-    filter == nil && window == nil
-      ? children : children + (filter.map { [$0] } ?? []) + (window?.expressions ?? [])
+    guard filter != nil || window != nil || !order.isEmpty else { return children }
+    return children + order.map(\.expression) + (filter.map { [$0] } ?? [])
+      + (window?.expressions ?? [])
   }
 
   package func contains(where predicate: (Expression) -> Bool) -> Bool {
@@ -120,6 +128,8 @@ package final class Source {
   package var range: ClosedRange<Int>
   /// The token by which columns are qualified.
   var qualifier: Int?
+  /// The names after the alias of a subquery, as in `AS t (a, b)`.
+  var columnTokens: [Int] = []
   /// Whether an outer join can supply NULL instead of its row.
   package var isOptional = false
   package var condition: Expression?
@@ -154,6 +164,13 @@ package final class Select {
   package var having: Expression?
   var windows: [(name: String, definition: Window)] = []
   package var isDistinct = false
+  /// The expressions of `DISTINCT ON`.
+  var distinctTerms: [Expression] = []
+  /// The `ON` conditions of joins in parentheses that no source has.
+  var groupConditions: [Expression] = []
+  /// The tokens of the result list, and of the whole `SELECT`.
+  var resultRange = 0...0
+  var range = 0...0
   /// Whether it has a `RIGHT` or `FULL` join, or a join in parentheses.
   package var hasIrregularJoin = false
   /// The lowercase names in its `USING` clauses.
@@ -190,7 +207,7 @@ package final class Select {
       if case .function(let arguments) = source.kind { all += arguments }
       if let condition = source.condition { all.append(condition) }
     }
-    return all + (condition.map { [$0] } ?? [])
+    return all + groupConditions + (condition.map { [$0] } ?? [])
   }
 }
 
@@ -206,6 +223,9 @@ package final class Query {
   package var order: [OrderTerm] = []
   /// The limit, and the offset if there is one.
   package var limits: [Expression] = []
+  /// The tokens of `LIMIT`, `OFFSET` and `FETCH`, and the offset by itself.
+  var limitTokens = 0..<0
+  var offset: Expression?
   package var range = 0...0
   unowned let parent: Query?
   /// The `SELECT` whose columns a correlated subquery can name.

@@ -35,7 +35,8 @@ package enum ValueKind {
 package final class ValueKinds {
   private static let numberFunctions = StatementOutline.words(
     """
-    abs array_contains avg ceil ceiling count cume_dist dense_rank exp floor instr \
+    abs array_contains avg bucket_wait cast_boolean ceil ceiling count cume_dist date_part \
+    dense_rank enum_position exp floor instr interval_part money_amount percentile_at \
     json_array_length julianday length ln log log10 log2 median mod ntile percent_rank percentile \
     pow power random rank round row_number sign sqrt stddev stddev_pop stddev_samp sum total trunc \
     unicode unixepoch var_pop var_samp variance
@@ -43,12 +44,17 @@ package final class ValueKinds {
   private static let textFunctions = StatementOutline.words(
     """
     concat concat_ws format group_concat hex json_type lower ltrim printf regexp_extract \
-    regexp_replace rtrim sha256 split_part strftime time trim typeof upper
+    regexp_replace rtrim sha256 split_part strftime text_left text_right text_slice time \
+    trim typeof unicode_lower unicode_upper upper
     """)
-  private static let timeTextFunctions = StatementOutline.words("date date_trunc datetime iso")
+  private static let timeTextFunctions = StatementOutline.words(
+    "add_interval date date_trunc datetime from_local iso to_local to_timestamp")
   /// The functions that return their first argument from some row.
   private static let pickingFunctions = StatementOutline.words(
-    "first first_value last last_value likelihood likely max_by min_by nth_value nullif unlikely")
+    """
+    castable first first_value last last_value likelihood likely max_by min_by nonzero nth_value \
+    nullif unlikely
+    """)
   private static let arithmetic = StatementOutline.words("* / % & | << >>")
 
   let names: NameResolver
@@ -100,7 +106,8 @@ package final class ValueKinds {
     switch (expression.kind, expression.name) {
     case (.group, _), (.collate, _), (.prefix, "+"): return children
     case (.conditional, _): return expression.branches
-    case (.call, "coalesce"), (.call, "ifnull"), (.call, "min"), (.call, "max"): return children
+    case (.call, "coalesce"), (.call, "ifnull"), (.call, "min"), (.call, "max"), (.call, "greatest"), (.call, "least"):
+      return children
     case (.call, "iif"): return Array(children.dropFirst())
     case (.call, "lag"), (.call, "lead"): return Array(children.prefix(1) + children.dropFirst(2))
     case (.call, let name) where pickingFunctions.contains(name): return Array(children.prefix(1))
@@ -147,6 +154,10 @@ package final class ValueKinds {
       guard let argument = call.children.first?.withoutParentheses else { return .unknown }
       return self[argument] == .plainText && argument.name != "now" ? .duration : .instant
     case "now", "tumble": return .instant
+    case "interval_ms": return .duration
+    case "text_like", "text_ilike", "starts_with": return .predicate
+    case "cast_time": return call.children.last?.name == "time" ? .text : .timeText
+    case "cast_integer": return call.children.first.map { self[$0] } == .instant ? .instant : .number
     case DecimalFunctions.fromUnits: return .number
     case _ where Self.numberFunctions.contains(call.name): return .number
     case _ where Self.timeTextFunctions.contains(call.name): return .timeText

@@ -48,7 +48,7 @@ final class JoinKeyReader {
       + "FROM \(tables.joined(separator: " LEFT JOIN ")) WHERE 1"
       + keys.flatMap(\.conditions).map { " AND (\($0))" }.joined()
     let connection = try SQLConnection(isDeterministic: false)
-    connection.statementTime = owner.statementTime
+    (connection.statementTime, connection.isExact) = (owner.statementTime, owner.isExact)
     statement = try CompiledStatement(
       SQLText(sql, in: .statement), on: connection, source: feed)
     self.owner = owner
@@ -58,6 +58,7 @@ final class JoinKeyReader {
   func read(_ row: RecordRow, _ body: (OpaquePointer?) throws(SQLError) -> Void) throws(SQLError) {
     feed.show(row)
     statement.connection.deadline = owner.deadline
+    statement.connection.isRetracting = owner.isRetracting
     defer { statement.reset() }
     while try statement.step() { try body(statement.handle) }
   }

@@ -1,4 +1,5 @@
 // The columns of the tables of one statement.
+import Wire
 
 /// All tables have the same columns in the same order, so that `SELECT *` over different streams can be combined:
 ///

@@ -11,7 +11,8 @@ extension SQLText {
     let index = offset.flatMap(token(atRewrittenOffset:))
     if message == "incomplete input" { return syntaxError(at: tokens.count) }
     if message.hasSuffix("syntax error") || message.hasPrefix("unrecognized token") {
-      return syntaxError(at: index ?? tokens.count)
+      // SQLite stops at the first form that only PostgreSQL has.
+      return syntaxError(at: max(index ?? tokens.count, unparsedToken ?? 0))
     }
     if let name = message.removing(prefix: "no such function: ")
       ?? message.removing(prefix: "not authorized to use function: ")

@@ -1,4 +1,5 @@
 // Says what to write instead of the syntax of other databases.
+import Wire
 
 extension StatementOutline {
   /// The quoted form of each name such as `user-agent`, which SQL reads as a subtraction, by its parts.
@@ -28,41 +29,29 @@ extension SQLText {
       guard position >= 0, !isAfterUserText(position) else { return "" }
       return tokens[position].kind == .parameter ? tokens[position].text : tokens[position].syntax
     }
-    let isString = !isAfterUserText(index) && tokens[index].kind == .string
     switch (word(-1), word(0)) {
     case (_, "show") where index == 0, (_, "list") where index == 0:
       return "To list the streams, use GET /v1/streams or `millrace streams list`."
     case (_, "describe") where index == 0:
       return "Streams have no schema. To see a stream's fields, use SELECT * FROM stream LIMIT 10."
     case ("&", "&"): return "Use AND instead of &&."
-    case (_, "ilike"): return "Use lower(text) LIKE lower(pattern)."
-    case (_, "~"), (_, "rlike"), (_, "similar"): return "Use text REGEXP pattern."
-    case (_, "^"): return "Use pow(x, y)."
-    case (_, ":"): return "Convert with CAST(x AS TYPE)."
+    case (_, "rlike"), (_, "similar"): return "Use text ~ pattern."
     case (_, "#") where word(1).hasPrefix(">"), (_, "@") where word(1) == ">":
       return "Read nested values with x->>'$.a.b'."
-    case ("interval", _): return "Write a duration as ms('1h'), as in _time > ms('now') - ms('1h')."
-    case ("date", _) where isString, ("timestamp", _) where isString:
-      return "Omit the type before a date, as in _time >= '2026-01-31'."
+    case ("interval", _): return "Put the quantity in quotes, as in interval '1 hour'."
     case ("emit", _), (_, "emit"):
       return "Omit EMIT. A view or continuous query always emits its results. To follow a "
         + "statement, send it to /v1/sql?live=sse."
     case ("window", "tumbling"): return "Use GROUP BY tumble(_time, '1m')."
     case ("window", "hopping"), ("window", "session"):
       return #"Create a query with "window":{"size":"10m","every":"1m"} or {"gap":"30m"}."#
-    case ("top", _) where word(-2) == "select", ("fetch", _), (_, "fetch"): return "Use LIMIT."
-    case ("distinct", "on"), ("qualify", _), (_, "qualify"):
+    case ("top", _) where word(-2) == "select": return "Use LIMIT."
+    case ("qualify", _), (_, "qualify"):
       return "Compute row_number() OVER (...) in a subquery and filter on it, or use max_by()."
     case ("by", "all"): return "List the columns, by name or by number."
     case ("*", "exclude"), ("*", "except"):
       return "Name the fields, or use json_remove(_value, path)."
-    case ("left", "("), ("right", "("): return "Use substr(text, start, length)."
     case (_, "(") where word(-2) == "lateral": return "Omit LATERAL."
-    case ("group", _) where word(-2) == "within": return "Use percentile(x, 50)."
-    case (_, "from") where word(-3) == "extract": return "Use strftime('%H', _time)."
-    case (_, "from") where word(-3) == "substring": return "Use substr(text, start, length)."
-    case (_, "order") where word(1) == "by" && !outline.contexts[index].isTopLevel:
-      return "An aggregate cannot sort its input. Sort the rows in a subquery."
     case (",", "from")
     where clause == .statement && !isAfterUserText(index + 1) && ![",", "from"].contains(word(1)):
       return "Remove the comma before FROM."

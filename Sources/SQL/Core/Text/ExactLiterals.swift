@@ -1,6 +1,7 @@
 // Rewrites numeric literals so that they equal the same digits in a record.
 import CSQLite
 import Glibc
+import Wire
 
 extension SQLText {
   mutating func makeLiteralsExact(using connection: SQLConnection) {

@@ -4,9 +4,15 @@ import Wire
 package struct SQLText {
   package let outline: StatementOutline
   let clause: SQLError.Clause
-  private let bytes: [UInt8]
+  let bytes: [UInt8]
   /// The bytes that the user wrote. The others wrap an expression in a statement.
   private let userRange: Range<Int>
+  /// Set if binding has changed the text: the user's bytes, and the offset in them from which each byte derives.
+  private var origin: (bytes: [UInt8], offsets: [Int32])?
+  /// Whether a user has just sent the text, so that a mistake in it is an error.
+  var rejectsMistakes = false
+  /// The token at which parsing failed. Such a text is compiled only to find SQLite's description of the error.
+  var unparsedToken: Int?
   /// New text for tokens, by their index.
   private var replacements: [Int: String] = [:]
   /// The text before some of the replaced tokens.
@@ -26,6 +32,18 @@ package struct SQLText {
     for index in outline.indices(with: .table) where tokens[index].kind == .quotedName {
       replacements[index] = tokens[index].text.sqlQuoted
     }
+  }
+
+  /// Returns the result of binding, which has the same prefix and suffix. Its errors point into this text.
+  /// - Parameter offsets: For each byte of `bound`, its origin in this text.
+  func replaced(by bound: [UInt8], offsets: [Int32]) -> SQLText {
+    let range = userRange.lowerBound..<bound.count - (bytes.count - userRange.upperBound)
+    let parts = [bound[range], bound[..<range.lowerBound], bound[range.upperBound...]].map {
+      String(decoding: $0, as: UTF8.self)
+    }
+    var text = SQLText(parts[0], in: clause, prefix: parts[1], suffix: parts[2])
+    text.origin = (Array(bytes[..<userRange.upperBound]), offsets)
+    return text
   }
 
   package var tokens: [SQLToken] { outline.tokens }
@@ -111,8 +129,12 @@ package struct SQLText {
   /// Returns the position of a token in the user's text, in Unicode scalars.
   func position(of index: Int) -> Int {
     let offset = index < tokens.count ? tokens[index].range.lowerBound : bytes.count
-    let end = min(max(offset, userRange.lowerBound), userRange.upperBound)
-    return bytes[userRange.lowerBound..<end].count { !UTF8.isContinuation($0) }
+    var (written, end) = (bytes[userRange], offset)
+    if let origin {
+      written = origin.bytes[userRange.lowerBound...]
+      end = offset < origin.offsets.count ? Int(origin.offsets[offset]) : .max
+    }
+    return written.prefix(max(0, end - userRange.lowerBound)).count { !UTF8.isContinuation($0) }
   }
 
   package func error(_ message: String, at index: Int?) -> SQLError {

@@ -89,6 +89,12 @@ extension SQLText {
       if tokens[index].syntax == ")", open.popLast() == nil {
         throw error("This parenthesis was never opened.", at: index)
       }
+      let call = open.last.map { outline.syntax(at: $0 - 1) }
+      if ["extract", "position", "substring", "trim"].contains(call),
+        [tokens[index].syntax, outline.syntax(at: index - 1)].contains(where: ["from", "in"].contains)
+      {
+        continue
+      }
       if let problem = filterProblem(at: index, subject: subject) {
         throw error(problem, at: index)
       }

@@ -32,6 +32,15 @@ enum CalendarUnit {
     }
   }
 
+  /// The length of the longest bucket in UTC.
+  var millisecondsMax: Int64 {
+    switch self {
+    case .milliseconds(let size): min(size, 1 << 50)
+    case .weeks(let count): min(count, 1 << 20) * 7 * Self.day
+    case .months(let count): min(count, 1 << 18) * 31 * Self.day
+    }
+  }
+
   /// Sunday is 0.
   static func weekday(ofDay day: Int64) -> Int64 { day + 4 - (day + 4).flooredQuotient(7) * 7 }
 

@@ -1,15 +1,13 @@
-// Replacements for SQLite's date functions. They accept more times, and warn where SQLite silently returns NULL.
+// Replacements for SQLite's date functions. They accept more times, and fail where SQLite silently returns NULL.
 import CSQLite
 import NIOCore
 import Wire
 
 enum DateFunctions {
   static let all = [
-    SQLFunction("date", -1) { FunctionCall.run($0, $1, $2) { DateFunctions.format($0, "%F") } },
-    SQLFunction("time", -1) { FunctionCall.run($0, $1, $2) { DateFunctions.format($0, "%T") } },
-    SQLFunction("datetime", -1) {
-      FunctionCall.run($0, $1, $2) { DateFunctions.format($0, "%F %T") }
-    },
+    SQLFunction("date", -1) { DateFunctions.format($0, $1, $2, "%F") },
+    SQLFunction("time", -1) { DateFunctions.format($0, $1, $2, "%T") },
+    SQLFunction("datetime", -1) { DateFunctions.format($0, $1, $2, "%F %T") },
     SQLFunction("strftime", -1) { FunctionCall.run($0, $1, $2, DateFunctions.strftime) },
     SQLFunction("julianday", -1) { FunctionCall.run($0, $1, $2, DateFunctions.julianDay) },
     SQLFunction("unixepoch", -1) { FunctionCall.run($0, $1, $2, DateFunctions.unixEpoch) },
@@ -23,8 +21,15 @@ enum DateFunctions {
   private static let seconds = 1e8..<1e10
   private static let milliseconds = 1e11..<1e13
 
-  private static func format(_ call: FunctionCall, _ format: StaticString) {
-    guard let moment = moment(of: call, from: 0) else { return }
+  private static func format(
+    _ context: OpaquePointer?, _ count: Int32, _ arguments: UnsafeMutablePointer<OpaquePointer?>?,
+    _ pattern: StaticString
+  ) {
+    FunctionCall.run(context, count, arguments) { call throws(SQLError) in try format(call, pattern) }
+  }
+
+  private static func format(_ call: FunctionCall, _ format: StaticString) throws(SQLError) {
+    guard let moment = try moment(of: call, from: 0) else { return }
     if format.utf8CodeUnitCount == 2 { checkLocalDay(call, at: 0) }
     var format = RawBytes(literal: format)
     if moment.showsFraction, format.last == UInt8(ascii: "T") {
@@ -35,7 +40,7 @@ enum DateFunctions {
   }
 
   private static func strftime(_ call: FunctionCall) throws(SQLError) {
-    guard call.count > 0, let format = call.text(0), let moment = moment(of: call, from: 1) else {
+    guard call.count > 0, let format = call.text(0), let moment = try moment(of: call, from: 1) else {
       return
     }
     checkLocalDay(call, at: 1)
@@ -43,7 +48,7 @@ enum DateFunctions {
     let text = try call.build { isKnown = moment.write(format: format, into: &$0) }
     if isKnown { call.finish(.text(text)) }
     guard !isKnown || !format.contains(UInt8(ascii: "%")) else { return }
-    call.warn(
+    try call.reject(
       "The format of strftime() has an unknown code or none. Use codes such as '%Y-%m-%d %H:%M:%S'."
     )
   }
@@ -58,18 +63,18 @@ enum DateFunctions {
   }
 
   private static func julianDay(_ call: FunctionCall) throws(SQLError) {
-    if let moment = moment(of: call, from: 0) { call.finish(.real(moment.julianDay)) }
+    if let moment = try moment(of: call, from: 0) { call.finish(.real(moment.julianDay)) }
   }
 
   private static func unixEpoch(_ call: FunctionCall) throws(SQLError) {
-    guard let moment = moment(of: call, from: 0) else { return }
+    guard let moment = try moment(of: call, from: 0) else { return }
     let time = moment.milliseconds
     call.finish(
       moment.showsFraction ? .real(Double(time) / 1000) : .integer(time.flooredQuotient(1000)))
   }
 
-  /// Returns the time in the argument at `first` after its modifiers, or nil and a warning unless an argument is NULL.
-  private static func moment(of call: FunctionCall, from first: Int) -> Moment? {
+  /// Returns the time in the argument at `first` after its modifiers, or nil if an argument is NULL.
+  private static func moment(of call: FunctionCall, from first: Int) throws(SQLError) -> Moment? {
     var modifiers: [String] = []
     for index in stride(from: first + 1, to: call.count, by: 1) {
       guard let text = call.text(index) else { return nil }
@@ -79,10 +84,7 @@ enum DateFunctions {
     if case .null = value { return nil }
     let hasUnit = ["unixepoch", "julianday", "auto"].contains(modifiers.first)
     guard let time = time(value, unit: hasUnit ? modifiers.removeFirst() : nil, call) else {
-      call.warn(
-        "A date function returned NULL for a value that is not a time, or whose spelling is "
-          + "ambiguous. A time looks like '2026-01-31 12:00:00+01', or is a number of seconds or "
-          + "milliseconds since 1970.")
+      try call.reject(TimeFunctions.invalidTimeProblem, at: first)
       return nil
     }
     var moment = Moment(milliseconds: time)
@@ -98,13 +100,13 @@ enum DateFunctions {
           "'localtime' means UTC on the server. Name a zone, as in date(x, 'Europe/Berlin').")
       }
       guard !moment.apply(modifier) else { continue }
-      call.warn(
-        "A date function returned NULL for an unknown modifier. Modifiers look like '-1 day', "
+      try call.connection.reject(
+        "A date function received an unknown modifier. Modifiers look like '-1 day', "
           + "'start of month', 'weekday 1' or 'Europe/Berlin'.")
       return nil
     }
     if !moment.isPrintable {
-      call.warn("A date function returned NULL for a time outside the years 0000 to 9999.")
+      try call.reject("A date function received a time outside the years 0000 to 9999.", at: first)
     }
     return moment.isPrintable ? moment : nil
   }

@@ -10,7 +10,13 @@ enum TimeFunctions {
     SQLFunction("iso", 1, 2) { FunctionCall.run($0, $1, $2, TimeFunctions.iso) },
     SQLFunction("tumble", 2, 3) { FunctionCall.run($0, $1, $2, TimeFunctions.tumble) },
     SQLFunction("date_trunc", 2, 3) { FunctionCall.run($0, $1, $2, TimeFunctions.truncate) },
+    SQLFunction("bucket_wait", 3, 4) { FunctionCall.run($0, $1, $2, TimeFunctions.wait) },
   ]
+
+  static let invalidTimeProblem =
+    "A value is not a time, or its spelling is ambiguous. A time looks like "
+    + "'2026-01-31 12:00:00+01', and a duration like '1h'. To ignore such values, write "
+    + "try_cast(x AS timestamptz)."
 
   /// The years 0000 to 9999, which RFC 3339 can express.
   static let printableTimes: ClosedRange<Int64> = -62_167_219_200_000...253_402_300_799_999
@@ -20,7 +26,7 @@ enum TimeFunctions {
 
   private static func milliseconds(_ call: FunctionCall) throws(SQLError) {
     if let duration = duration(call[0]) { return call.finish(.integer(duration)) }
-    guard let zone = try zone(of: call, at: 1), let time = time(of: call, in: zone) else { return }
+    guard let zone = try zone(of: call, at: 1), let time = try time(of: call, in: zone) else { return }
     call.finish(.integer(time))
   }
 
@@ -29,7 +35,7 @@ enum TimeFunctions {
   }
 
   private static func iso(_ call: FunctionCall) throws(SQLError) {
-    guard let zone = try zone(of: call, at: 1), let time = time(of: call, in: zone) else { return }
+    guard let zone = try zone(of: call, at: 1), let time = try time(of: call, in: zone) else { return }
     noteSeconds(call[0], in: "iso", call)
     try finish(call, text: time, in: zone)
   }
@@ -40,7 +46,7 @@ enum TimeFunctions {
         .failed,
         "The size of tumble() must be a positive duration, such as '5m', '1w', '1mo' or 300000.")
     }
-    guard let zone = try zone(of: call, at: 2), let time = time(of: call, in: zone) else { return }
+    guard let zone = try zone(of: call, at: 2), let time = try time(of: call, in: zone) else { return }
     // With a size that is a number, the caller may be counting in seconds on purpose.
     if case .text = call[1] { noteSeconds(call[0], in: "tumble", call) }
     if case .milliseconds(let size) = size, call.count == 2 {
@@ -60,11 +66,27 @@ enum TimeFunctions {
         "The first argument of date_trunc() must be 'second', 'minute', 'hour', 'day', 'week', "
           + "'month', 'quarter' or 'year'.")
     }
-    guard let zone = try zone(of: call, at: 2), let time = time(of: call, at: 1, in: zone),
+    guard let zone = try zone(of: call, at: 2), let time = try time(of: call, at: 1, in: zone),
       let start = start(of: unit, containing: time, in: zone, call)
     else { return }
     noteSeconds(call[1], in: "date_trunc", call)
     try finish(call, text: start, in: zone)
+  }
+
+  /// Takes the clock, a distance, and a bucket's size and zone. Returns how long the start of the current bucket
+  /// certainly needs to advance by that distance, up to the next boundary. A view sets its timers with this.
+  private static func wait(_ call: FunctionCall) throws(SQLError) {
+    guard let unit = size(call[2]), let zone = try zone(of: call, at: 3),
+      let now = try time(of: call, in: zone), let distance = call[1].exactInteger
+    else { return }
+    // A bucket that has a change of the clocks is an hour longer.
+    let longest = unit.millisecondsMax + (unit.millisecondsMax < 3_600_000 ? 0 : 3_600_000)
+    let earliest = now + min(max(distance - 2 * longest, 0), printableTimes.upperBound)
+    guard let first = start(of: unit, containing: earliest, in: zone, call) else { return }
+    let later = [unit.millisecondsMax, longest, 2 * longest].compactMap {
+      start(of: unit, containing: first + $0, in: zone, call)
+    }
+    if let next = later.first(where: { $0 > earliest }) { call.finish(.integer(next - now)) }
   }
 
   private static func start(
@@ -117,7 +139,7 @@ enum TimeFunctions {
   }
 
   /// Returns UTC if there is no such argument, and nil if it is NULL.
-  private static func zone(of call: FunctionCall, at index: Int) throws(SQLError) -> TimeZone? {
+  static func zone(of call: FunctionCall, at index: Int) throws(SQLError) -> TimeZone? {
     guard index < call.count else { return .utc }
     guard let name = call.text(index)?.string else { return nil }
     guard let zone = TimeZone.named(name) else {
@@ -126,9 +148,9 @@ enum TimeFunctions {
     return zone
   }
 
-  /// Returns the time in an argument, or nil and a warning if it is not a time.
+  /// Returns the time in an argument, or nil if it is NULL.
   /// - Parameter zone: Applies to text without an offset.
-  private static func time(of call: FunctionCall, at index: Int = 0, in zone: TimeZone) -> Int64? {
+  private static func time(of call: FunctionCall, at index: Int = 0, in zone: TimeZone) throws(SQLError) -> Int64? {
     var time: Int64?
     switch call[index] {
     case .null: return nil
@@ -141,11 +163,7 @@ enum TimeFunctions {
         } ?? call.currentTime(named: text)
     default: break
     }
-    if time == nil {
-      call.warn(
-        "ms(), iso() or tumble() returned NULL for a value that is neither a number of "
-          + "milliseconds nor a time such as '2026-01-31T12:00:00Z'. A duration looks like '1h'.")
-    }
+    if time == nil { try call.reject(invalidTimeProblem, at: index) }
     return time
   }
 }

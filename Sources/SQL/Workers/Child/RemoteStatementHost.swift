@@ -31,13 +31,13 @@ final class RemoteStatementHost: StatementHost {
     worker.send(WorkerMessage(.finished) { $0.put(outcome) })
   }
 
-  func open(stream: String) throws(SQLError) -> [DeclaredColumn] {
+  func open(stream: String) throws(SQLError) -> DeclaredTable {
     worker.send(WorkerMessage(.open) { $0.put(stream) })
     let outcome = try communicate { () throws(MessageFailure) in
       while !requested.isEmpty { try receiveBatch() }
       var response = try worker.receive()
       guard response.kind == .opened else { throw .malformed }
-      return try response.body.take(Result<[DeclaredColumn], SQLError>.self)
+      return try response.body.take(Result<DeclaredTable, SQLError>.self)
     }
     return try outcome.get()
   }

@@ -97,7 +97,7 @@ package final class ContinuousEngine {
     }
     reader = ViewFileReader(of: state)
     var size = try state.size()
-    size.stageRows = try current.stageRows()
+    (size.stageRows, size.failedRows) = (try current.stageRows(), try current.failedRows())
     migrations = [current, replacement].compactMap { $0.flatMap { StateMigration($0, in: state) } }
     var plan = Self.plan(current.plan, replacement: replacement?.plan)
     plan.preventsRollback = migrations.contains(where: \.preventsRollback)
@@ -129,10 +129,10 @@ package final class ContinuousEngine {
   }
 
   private func finish(_ result: inout StepResult) throws(SQLError) {
-    let stageRows = try current.stageRows()
+    let (stageRows, failedRows) = (try current.stageRows(), try current.failedRows())
     result.changes = try state.takeChanges()
     result.size = try state.size()
-    result.size.stageRows = stageRows
+    (result.size.stageRows, result.size.failedRows) = (stageRows, failedRows)
   }
 
   package func search(_ request: StateErasureRequest?) throws(SQLError) -> StateSearchProgress {

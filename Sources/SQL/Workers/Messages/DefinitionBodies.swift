@@ -11,6 +11,8 @@ extension ContinuousDefinition: MessageStruct {
   package mutating func codeFields(with code: inout FieldCoder) {
     code(&kind)
     code(&sql)
+    code(&bound)
+    code(&knownTables)
     code(bytes: &parameters)
     code(&joins)
     code(&window)
@@ -46,6 +48,15 @@ extension ContinuousDefinition.InputField: MessageStruct {
   }
 }
 
+extension BoundStatement: MessageStruct {
+  package static var blank: Self { Self(sql: "") }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&sql)
+    code(&isExact)
+  }
+}
+
 extension DeclaredColumn: MessageStruct {
   package static var blank: Self { Self(name: "") }
 
@@ -53,6 +64,9 @@ extension DeclaredColumn: MessageStruct {
     code(&name)
     code(&scale)
     code(&ignoresCase)
+    code(&type)
+    code(&labels)
+    code(&isKey)
   }
 }
 
@@ -62,6 +76,7 @@ extension DeclaredTable: MessageStruct {
   package mutating func codeFields(with code: inout FieldCoder) {
     code(&name)
     code(&columns)
+    code(&hasSeveralShards)
   }
 }
 
@@ -157,6 +172,7 @@ extension ContinuousPlan: MessageStruct {
     code(&columns)
     code(&isStateless)
     code(&usesEventTime)
+    code(&bound)
     code(&usesPanes)
     code(&sharesDistinctValues)
     code(&preventsRollback)

@@ -102,7 +102,7 @@ struct StatementSession {
   private mutating func open(
     _ stream: String, _ delegate: any StatementDelegate
   ) throws(Interruption) {
-    let outcome: Result<[DeclaredColumn], SQLError> = try awaitReply {
+    let outcome: Result<DeclaredTable, SQLError> = try awaitReply {
       delegate.open(stream: stream, reply: $0)
     }
     if case .success = outcome { streams.insert(stream) }

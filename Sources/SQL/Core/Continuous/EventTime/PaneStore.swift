@@ -92,6 +92,9 @@ final class PaneStore: SlotRows, ObjectEncoder {
       if plan.termCount == 0 { _ = try partial(slots: 0) }
       return
     }
+    for slot in slots where slot.function.adds {
+      try connection.requireNumber(input[slot.inputColumn])
+    }
     key.writeASCII("[")
     for column in keyColumns {
       GroupKey.write(element: SQLValue(input[column]), into: &key)

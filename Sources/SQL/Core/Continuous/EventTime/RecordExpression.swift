@@ -28,12 +28,14 @@ final class RecordExpression {
           .invalid, "It has \(text.utf8.count) bytes. The limit is \(CompiledFilter.textBytesMax).")
       }
       // The line break ends a trailing comment.
-      let sql = SQLText(text, in: .statement, prefix: "SELECT (", suffix: "\n) FROM _record")
-      try sql.checkTokens()
-      try sql.checkIsFilter(subject: "The expression")
+      var sql = try SQLText(
+        text, in: .statement, prefix: "SELECT (", suffix: "\n) AS _result FROM _record"
+      ).boundAsFilter(subject: "The expression")
+      sql.rejectsMistakes = owner.isExact
+      let connection = try SQLConnection(isDeterministic: true)
+      connection.isExact = owner.isExact
       let feed = SourceFeed(includesHeaders: false)
-      let statement = try CompiledStatement(
-        sql, on: SQLConnection(isDeterministic: true), source: feed)
+      let statement = try CompiledStatement(sql, on: connection, source: feed)
       usesHeaders = statement.usesHeaders
       let tokens = sql.userTokens.map { sql.tokens[$0] }
       if tokens.count == 1, tokens[0].isName, tokens[0].text == "_time" {

@@ -105,6 +105,10 @@ package final class StagedEvaluator: StepEvaluator {
     return text
   }
 
+  package func failedRows() throws(SQLError) -> Int {
+    try stages.map { stage throws(SQLError) in try stage.evaluator.failedRows() }.reduce(0, +)
+  }
+
   package func stageRows() throws(SQLError) -> [Int] {
     try stages.indices.map { index throws(SQLError) in
       let counts = try counts(of: index)

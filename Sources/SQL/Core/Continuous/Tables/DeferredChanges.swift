@@ -1,10 +1,10 @@
-// Keeps the changes that a join of tables has rejected, because the cause may be a row that is corrected later.
+// Keeps the changes that a view over tables has rejected, until their row or a joined one is corrected.
 import NIOCore
 import Wire
 
 /// Holds at most one change for each key of each table. An empty value stands for a delete.
 final class DeferredChanges {
-  /// Every step tries all of them again.
+  /// Every step of a join tries all of them again.
   private static let countMax = 1000
 
   private let state: StateFile
@@ -16,6 +16,10 @@ final class DeferredChanges {
   }
 
   func keyspace(ofInput input: Int) -> KeyRange { KeyRange(prefix: fullKey(.empty, input)) }
+
+  func count(ofInput input: Int) -> Int {
+    keys.count { $0.rawBytes[range.start.readableBytes] == input }
+  }
 
   /// Call it at the start of each step.
   func load() throws(SQLError) {

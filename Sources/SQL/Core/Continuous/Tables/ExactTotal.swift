@@ -37,6 +37,7 @@ struct ExactTotal {
   private var realCount: Int64 = 0
   private var integers: Int128 = 0
   private var reals = ExactSum()
+  /// For a variance, the sum of the squares. Otherwise the sum of `DecimalFunctions.residual`.
   private var squares = ExactSum()
 
   init() {}
@@ -59,15 +60,23 @@ struct ExactTotal {
     return .real(real)
   }
 
-  /// - Parameter sign: 1 or -1.
-  mutating func add(_ number: OwnedValue, sign: Int64, for function: Accumulator.Function) {
+  /// - Parameters:
+  ///   - sign: 1 or -1.
+  ///   - isExact: See `BoundStatement.isExact`.
+  mutating func add(
+    _ number: OwnedValue, sign: Int64, for function: Accumulator.Function, isExact: Bool
+  ) {
     count += sign
     switch number {
     case .integer(let integer): integers += Int128(integer) * Int128(sign)
     case .real(let real):
       realCount += sign
       reals.add(Double(sign) * real)
-      if function.isSpread { squares.add(Double(sign) * real, times: real) }
+      if function.isSpread {
+        squares.add(Double(sign) * real, times: real)
+      } else if isExact {
+        squares.add(Double(sign) * DecimalFunctions.residual(of: real))
+      }
     default: break
     }
   }
@@ -90,7 +99,9 @@ struct ExactTotal {
     var sum = reals
     sum.add(Double(integers))
     guard function.isSpread else {
-      return .real(function == .avg ? sum.value / Double(count) : sum.value)
+      var decimal = CompensatedSum(rounded: 0, error: squares.value)
+      for part in sum.parts { decimal.add(part) }
+      return .real(decimal.decimalValue / (function == .avg ? Double(count) : 1))
     }
     var spread = ExactSum()
     for part in squares.parts { spread.add(part, times: Double(count)) }

@@ -54,6 +54,8 @@ final class GroupDeltas: DeltaSink {
     columns = all.joined(separator: ", ")
   }
 
+  private var isExact: Bool { statement.connection.isExact }
+
   func rowKeyLayout(of table: String) -> RowKeyLayout? { plan.rowKeyLayout(of: table) }
 
   func prepare(_ delta: DerivedStatement) throws(SQLError) {
@@ -73,7 +75,7 @@ final class GroupDeltas: DeltaSink {
     group.cause = cause
     for (slot, value, member) in arguments {
       guard let member else {
-        group.totals[slot].add(value, sign: sign, for: slots[slot].function)
+        group.totals[slot].add(value, sign: sign, for: slots[slot].function, isExact: isExact)
         continue
       }
       let count = (group.members[member]?.count ?? 0) + sign
@@ -107,6 +109,7 @@ final class GroupDeltas: DeltaSink {
           GroupKey.write(element: deciding, into: &distinct)
           member = distinct
         }
+        if function.adds { try statement.connection.requireNumber(row[column]) }
         if function != .count { value = try ExactTotal.number(row[column], for: function) }
       }
       arguments.append((slot, value, member))
@@ -198,7 +201,7 @@ final class GroupDeltas: DeltaSink {
       if slots[slot].function.choosesValue {
         choosing.insert(slot)
       } else {
-        group.totals[slot].add(value, sign: count > 0 ? 1 : -1, for: slots[slot].function)
+        group.totals[slot].add(value, sign: count > 0 ? 1 : -1, for: slots[slot].function, isExact: isExact)
       }
     }
     for slot in choosing {

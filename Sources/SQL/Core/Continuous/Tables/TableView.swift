@@ -49,8 +49,9 @@ final class TableView: ContinuousOperator {
   private let keyParameter: Int
   private let publishesCommits: Bool
   private let isStage: Bool
-  /// Nil unless tables are joined.
+  /// Nil if a failed change is simply rejected.
   private let deferred: DeferredChanges?
+  private let joinsTables: Bool
   /// The stored records of plain streams that the current erasure has yet to retract.
   private var erasedRecords: [(input: Int, key: ByteBuffer)] = []
 
@@ -75,8 +76,9 @@ final class TableView: ContinuousOperator {
       sink = RowDeltas(outline, join, of: statement)
     }
     feed = SourceFeed(includesHeaders: StateRecord(for: statement.compiled).keepsHeaders)
+    joinsTables = join.items.count { $0.table != nil } > 1
     deferred =
-      join.items.count { $0.table != nil } > 1
+      joinsTables || connection.isExact
       ? DeferredChanges(in: state, scope: statement.keyScope) : nil
     let deltas = join.deltas(where: condition, key: "?\(keyParameter)")
     for (index, input) in statement.inputs.enumerated() {
@@ -96,6 +98,13 @@ final class TableView: ContinuousOperator {
       }
       tables.append(table)
     }
+  }
+
+  /// See `StateSize.failedRows`.
+  func failedRows() throws(SQLError) -> Int {
+    guard connection.isExact, let deferred else { return 0 }
+    try deferred.load()
+    return tables.indices.reduce(0) { $0 + (tables[$1].kind == .stream ? 0 : deferred.count(ofInput: $1)) }
   }
 
   func trace(ofInput input: Int) -> InputTrace {
@@ -133,7 +142,7 @@ final class TableView: ContinuousOperator {
       return sink.usedBytes < Self.stepBytesMax
     }
     try retractErasedRecords(output)
-    if try retryDeferred(step, output) { output.result.hasMore = true }
+    if joinsTables, try retryDeferred(step, output) { output.result.hasMore = true }
     for input in tables.indices { try runTimers(ofInput: input, step, output) }
     if publishesCommits {
       try store.saveCommit(isPartial: step.isPartial || output.result.hasMore, output: output) {
@@ -196,9 +205,13 @@ final class TableView: ContinuousOperator {
     do {
       try change(key, to: row, sourceKey: sourceKey, cause, output)
     } catch {
-      guard error.isCausedByRecord,
+      guard error.isCausedByRecord, joinsTables || tables[input].kind != .stream else { throw error }
+      // The view must not serve a row that has been replaced.
+      if connection.isExact, row != nil { try change(key, to: nil, sourceKey: nil, cause, output) }
+      guard
         try deferred?.add(
-          row, key: key, sourceKey: sourceKey, input: input, tables[input].store.format) == true
+          row, key: key, sourceKey: sourceKey, input: input, tables[input].store.format) == true,
+        joinsTables
       else { throw error }
       throw SQLError(
         error.kind,
@@ -309,7 +322,7 @@ final class TableView: ContinuousOperator {
     _ cause: RejectedRecord, _ output: StepOutput
   ) throws(SQLError) {
     let table = tables[cause.input]
-    if old != nil { try collect(key, sign: -1, cause, output) }
+    if old != nil { try collect(stored: key, sign: -1, cause, output) }
     guard let row else {
       if old != nil { try table.store.delete(key) }
       return
@@ -321,12 +334,21 @@ final class TableView: ContinuousOperator {
       guard error.isCausedByRecord else { throw error }
       if let old {
         try table.store.put(StateRecord.read(old.rawBytes), at: key, sourceKey: sourceKey)
-        try collect(key, sign: 1, cause, output)
+        try collect(stored: key, sign: 1, cause, output)
       } else {
         try table.store.delete(key)
       }
       throw error
     }
+  }
+
+  /// Like `collect`, for a row that the view has already accepted. Another join order could meet other values.
+  private func collect(stored key: RawBytes, sign: Int64, _ cause: RejectedRecord, _ output: StepOutput)
+    throws(SQLError)
+  {
+    connection.isRetracting = true
+    defer { connection.isRetracting = false }
+    try collect(key, sign: sign, cause, output)
   }
 
   /// Passes the joined rows of a stored record to the sink. After an error, it passes those rows again with the

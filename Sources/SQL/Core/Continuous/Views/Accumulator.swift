@@ -78,9 +78,9 @@ struct Accumulator {
     func real(_ number: Double) -> OwnedValue { number.isNaN ? .null : .real(number) }
     return switch function {
     case .count: .integer(count)
-    case .total: real(reals.value)
-    case .avg: count == 0 ? .null : real(reals.value / Double(count))
-    case .sum where count > 0 && value.isNull: real(reals.value)
+    case .total: real(reals.decimalValue)
+    case .avg: count == 0 ? .null : real(reals.decimalValue / Double(count))
+    case .sum where count > 0 && value.isNull: real(reals.decimalValue)
     case _ where function.isSpread: OwnedValue(function.result(of: variance))
     default: value
     }
@@ -105,7 +105,8 @@ struct Accumulator {
       value = .null
     }
     count += 1
-    reals.add(sqlite3_value_double(argument))
+    let number = sqlite3_value_double(argument)
+    if isInteger { reals.add(number) } else { reals.add(decimal: number) }
   }
 
   // MARK: Storage

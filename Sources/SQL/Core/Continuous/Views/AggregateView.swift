@@ -226,6 +226,7 @@ final class AggregateView: ContinuousOperator {
       {
         connection.notes.insert(TimeOrder.ambiguousNote)
       }
+      if function.adds { try connection.requireNumber(deciding) }
       groupBytes += try group.accumulators[index].add(
         function, columns[slot.argument].value, rank: function.hasRank ? SQLValue(deciding) : .null)
     }

@@ -9,10 +9,11 @@ extension SelectScope {
   }
 
   /// Returns the calls of `now()` that the expression adds or subtracts, with their signs.
-  private func clockTerms(of expression: Expression) -> [(call: Expression, sign: Int64)] {
+  func clockTerms(of expression: Expression) -> [(call: Expression, sign: Int64)] {
     let children = expression.children
     switch (expression.kind, expression.name) {
     case (.call, "now"): return [(expression, 1)]
+    case (.literal, "current_timestamp") where readsClock(expression): return [(expression, 1)]
     case (.call, "ms") where children.count == 1 && readsClock(expression): return [(expression, 1)]
     case (.group, _), (.infix, "+"), (.call, "ms"), (.call, "iso"):
       return (expression.kind == .call ? children.prefix(1) : children[...]).flatMap(clockTerms)
@@ -24,13 +25,16 @@ extension SelectScope {
 
   /// Makes a comparison with `now()` read the time that is stored with the compared row. See `InputGate`.
   func watchClock(in comparison: Expression) throws(SQLError) {
-    guard comparison.isInequality || comparison.kind == .between else { return }
+    let isOrdered = comparison.isInequality || comparison.kind == .between
+    guard isOrdered || comparison.isEquality else { return }
     let operands = comparison.children
-    let terms = operands.map(clockTerms)
-    let calls = terms.joined().map { ObjectIdentifier($0.call) }
-    guard let first = calls.first, replacements[first] == nil else { return }
+    let (terms, buckets) = (operands.map(clockTerms), operands.map { bucket(in: $0) })
+    let calls = terms.joined().map(\.call) + buckets.compactMap(\.?.call)
+    guard let first = calls.first, replacements[ObjectIdentifier(first)] == nil,
+      isOrdered || terms.joined().isEmpty
+    else { return }
     planner.needsStages = true
-    for call in calls { replacements[call] = "0" }
+    for call in calls { replacements[ObjectIdentifier(call)] = "0" }
     let compared = try operands.map(sql).joined(separator: ", ")
     let aliases = StageText.aliases(in: compared)
     // The stored time of a missing row is NULL, so the compared value must be NULL too.
@@ -45,17 +49,29 @@ extension SelectScope {
       throw planner.refusal(
         "a comparison of now() with anything but the values of one row", at: comparison.token)
     }
-    for call in calls { replacements[call] = InputGate.clock(of: item.alias) }
-    let slopes = terms.map { $0.reduce(0) { $0 + $1.sign } }
-    for index in operands.indices.dropFirst() where slopes[index] != slopes[0] {
-      guard abs(slopes[0] - slopes[index]) == 1 else {
+    for call in calls {
+      let conversion = ["current_timestamp": "iso", "current_date": "date"][call.name]
+      let clock = InputGate.clock(of: item.alias)
+      replacements[ObjectIdentifier(call)] = conversion.map { "\($0)(\(clock))" } ?? clock
+    }
+    let slopes = zip(terms, buckets).map { $0.reduce($1 == nil ? 0 : 1) { $0 + $1.sign } }
+    for index in operands.indices.dropFirst() where slopes[index] != 0 || slopes[0] != 0 {
+      let bucket = buckets[0] ?? buckets[index]
+      if bucket == nil, slopes[index] == slopes[0] { continue }
+      guard abs(slopes[0] - slopes[index]) == 1, bucket == nil || slopes[0] * slopes[index] == 0 else {
         throw planner.refusal("a multiple of now()", at: comparison.token)
       }
       let sides = try [operands[0], operands[index]].map(sql)
-      item.clockGaps.append(
-        .init(sql: "ms(\(sides[0])) - ms(\(sides[1]))", grows: slopes[0] > slopes[index]))
+      if let bucket {
+        let row = buckets[0] == nil ? 0 : 1
+        let wait = try wait(for: bucket, toPass: "ms(\(sides[row])) - ms(\(sides[1 - row]))")
+        item.clockGaps.append(.init(sql: wait, grows: false))
+      } else {
+        item.clockGaps.append(
+          .init(sql: "ms(\(sides[0])) - ms(\(sides[1]))", grows: slopes[0] > slopes[index]))
+      }
       let isLowerBound = comparison.kind == .between ? index == 1 : comparison.name.hasPrefix(">")
-      if isLowerBound == (slopes[0] < slopes[index]), tokens[comparison.token - 1].syntax != "not" {
+      if comparison.isEquality || isLowerBound == (slopes[0] < slopes[index]), tokens[comparison.token - 1].syntax != "not" {
         item.expiringConditions.insert(try sql(comparison))
       }
     }

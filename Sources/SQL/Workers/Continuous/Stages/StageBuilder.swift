@@ -59,6 +59,9 @@ struct StageBuilder {
     inputCount += relations.count
     try chooseStorage(of: &stage, block, relations)
     if output == nil { try finishLast(&stage) }
+    stage.definition.bound = view.bound.map {
+      BoundStatement(sql: stage.definition.sql, isExact: $0.isExact)
+    }
     plan.stages.append(stage)
   }
 

@@ -174,12 +174,9 @@ final class StagePlanner {
   {
     let operators = query.selects.dropFirst().map(\.operatorToken)
     let isAll = operators.map { syntax.tokens[$0 + 1].syntax == "all" }
-    for (index, token) in operators.enumerated() {
-      let name = syntax.tokens[token].syntax
-      guard name == "union" else { throw refusal(name.uppercased(), at: token) }
-      guard isAll[index] || isAll.last == false else {
-        throw refusal("UNION ALL after UNION", at: token)
-      }
+    let names = operators.map { syntax.tokens[$0].syntax }
+    for (index, token) in operators.enumerated() where !isAll[index] && isAll.last == true {
+      throw refusal("UNION ALL after \(names[index].uppercased())", at: token)
     }
     var arms: [Block] = []
     for select in query.selects {
@@ -193,8 +190,21 @@ final class StagePlanner {
       }
       for index in arm.columns.indices { arm.columns[index].name = arms[0].columns[index].name }
     }
-    var block = try reader(of: relation(of: arms))
+    let combined = relation(of: arms)
+    var block = try reader(of: combined)
+    let item = block.items[0]
     if isAll.last == false { block = try distinct(block, at: operators[0]) }
+    if names.contains(where: { $0 != "union" }) {
+      // Each group is one distinct row, and knows which of the SELECTs have it.
+      let field = addField(to: combined, type: .init(), arms.indices.map(String.init))
+      func isIn(_ arm: Int) -> String {
+        "count(*) FILTER (WHERE \(item.alias).\(field.sqlQuoted) = \(arm)) > 0"
+      }
+      let connectives = ["union": "OR", "intersect": "AND", "except": "AND NOT"]
+      block.having = names.enumerated().reduce(isIn(0)) {
+        "(\($0)) \(connectives[$1.element] ?? "") \(isIn($1.offset + 1))"
+      }
+    }
     for term in order {
       let named = term.expression.withoutParentheses
       let name = SQLText.restoringNames(in: syntax.tokens[named.token].text)

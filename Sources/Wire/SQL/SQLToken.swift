@@ -1,5 +1,4 @@
-// Splits SQL text into tokens by the same rules as SQLite.
-import CSQLite
+// Splits SQL text into tokens by SQLite's rules, with PostgreSQL's `::` and `ARRAY[...]`.
 
 package struct SQLToken {
   package enum Kind {
@@ -19,17 +18,23 @@ package struct SQLToken {
   package var text: String
   /// The lowercase form of a word, or the text of a symbol. It is empty for other kinds.
   package var syntax = ""
-  var isDoubleQuoted = false
+  package var isDoubleQuoted = false
 
-  var isName: Bool { kind == .word || kind == .quotedName }
-  var startsQuery: Bool { syntax == "select" || syntax == "with" || syntax == "values" }
-  var isKeyword: Bool { kind == .word && text.isSQLKeyword }
+  package init(
+    kind: Kind, range: Range<Int>, text: String, syntax: String = "", isDoubleQuoted: Bool = false
+  ) {
+    (self.kind, self.range, self.text) = (kind, range, text)
+    (self.syntax, self.isDoubleQuoted) = (syntax, isDoubleQuoted)
+  }
+
+  package var isName: Bool { kind == .word || kind == .quotedName }
+  package var startsQuery: Bool { syntax == "select" || syntax == "with" || syntax == "values" }
 
   /// Returns the tokens of `bytes`, without whitespace and comments.
   package static func all(in bytes: [UInt8]) -> [SQLToken] {
     var tokenizer = Tokenizer(bytes: bytes)
     var tokens: [SQLToken] = []
-    while let token = tokenizer.next() { tokens.append(token) }
+    while let token = tokenizer.next(after: tokens.last?.syntax) { tokens.append(token) }
     return tokens
   }
 }
@@ -38,9 +43,9 @@ private struct Tokenizer {
   let bytes: [UInt8]
   var position = 0
 
-  private static let longSymbols = ["->>", "->", "<=", ">=", "<>", "!=", "==", "||", "<<", ">>"]
+  private static let longSymbols = ["->>", "->", "<=", ">=", "<>", "!=", "==", "||", "<<", ">>", "::"]
 
-  mutating func next() -> SQLToken? {
+  mutating func next(after previous: String?) -> SQLToken? {
     guard skipSpaceAndComments() else {
       defer { position = bytes.count }
       return SQLToken(kind: .unterminated, range: position..<bytes.count, text: "/*")
@@ -52,7 +57,7 @@ private struct Tokenizer {
     case "'": return quoted(.string, from: start, until: "'")
     case "\"": return quoted(.quotedName, from: start, until: "\"")
     case "`": return quoted(.quotedName, from: start, until: "`")
-    case "[": return quoted(.quotedName, from: start, until: "]")
+    case "[" where previous != "array": return quoted(.quotedName, from: start, until: "]")
     case "x" where peek(1) == "'", "X" where peek(1) == "'":
       position += 1
       return quoted(.blob, from: start, until: "'")
@@ -60,7 +65,8 @@ private struct Tokenizer {
       "." where isDigit(1):
       skipNumber()
       kind = .number
-    case "?", ":", "@", "$", "#":
+    case "?", "@", "$", "#",
+      ":" where peek(1) != ":":
       position += 1
       skipWord()
       kind = .parameter
@@ -145,7 +151,7 @@ private struct Tokenizer {
 
 extension UInt8 {
   /// Whether the byte can be part of an unquoted name.
-  var isSQLNameByte: Bool {
+  package var isSQLNameByte: Bool {
     switch Unicode.Scalar(self) {
     case "a"..."z", "A"..."Z", "0"..."9", "_", "$", "\u{80}"...: true
     default: false
@@ -159,16 +165,20 @@ extension String {
     String(decoding: utf8.map { $0 &- 65 < 26 ? $0 | 0x20 : $0 }, as: UTF8.self)
   }
 
-  var isSQLKeyword: Bool { sqlite3_keyword_check(self, Int32(utf8.count)) != 0 }
-
   /// The text as a quoted SQL name.
   package var sqlQuoted: String {
     let escaped = utf8.flatMap { $0 == UInt8(ascii: "\"") ? [$0, $0] : [$0] }
     return "\"" + String(decoding: escaped, as: UTF8.self) + "\""
   }
 
+  /// The text as a SQL literal.
+  package var sqlLiteral: String {
+    let escaped = utf8.flatMap { $0 == UInt8(ascii: "'") ? [$0, $0] : [$0] }
+    return "'" + String(decoding: escaped, as: UTF8.self) + "'"
+  }
+
   /// Returns the text after `prefix`, or nil if it does not start with `prefix`.
-  func removing(prefix: String) -> String? {
+  package func removing(prefix: String) -> String? {
     guard utf8.starts(with: prefix.utf8) else { return nil }
     return String(decoding: utf8.dropFirst(prefix.utf8.count), as: UTF8.self)
   }

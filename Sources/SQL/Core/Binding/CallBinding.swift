@@ -1,0 +1,172 @@
+// Binds casts, typed literals and the calls of PostgreSQL's functions.
+import Wire
+
+extension Binder {
+  private static let renamedFunctions = [
+    "bool_and": "min", "bool_or": "max", "every": "min", "char_length": "length",
+    "character_length": "length", "strpos": "instr", "btrim": "trim", "lower": "unicode_lower",
+    "upper": "unicode_upper", "left": "text_left", "right": "text_right",
+    "json_build_object": "json_object", "jsonb_build_object": "json_object",
+    "json_build_array": "json_array", "jsonb_build_array": "json_array",
+    "jsonb_array_length": "json_array_length",
+  ]
+  /// The aggregates whose input can be sorted, and whether their result is text.
+  private static let listAggregates = [
+    "string_agg": true, "group_concat": true, "array_agg": false, "json_agg": false,
+    "jsonb_agg": false, "json_group_array": false,
+  ]
+
+  // MARK: Casts
+
+  /// Returns nil unless the cast converts a literal to an interval.
+  func intervalLiteral(_ cast: Expression) throws(SQLError) -> (text: String, value: Interval)? {
+    guard var text = literal(cast.children[0]) else { return nil }
+    if cast.token == cast.range.lowerBound, cast.range.upperBound > cast.children[0].token {
+      text += " " + tokens[cast.range.upperBound].syntax
+    }
+    guard let interval = Interval(text) else { throw error(Interval.explainInvalid(text), at: cast) }
+    return (text, interval)
+  }
+
+  func bind(cast: Expression) throws(SQLError) -> Fragment? {
+    let (operand, typeName) = (cast.children[0], text.source(of: cast.typeTokens))
+    let isStandard = tokens[cast.range.lowerBound].syntax == "cast"
+      && cast.range.lowerBound < operand.range.lowerBound
+    if cast.name == "blob" { return isStandard ? nil : "CAST(\(operand) AS BLOB)" }
+    guard let type = types.target(of: cast), type != .money,
+      !tokens[cast.typeTokens.upperBound - 1].text.isEmpty
+    else {
+      throw error(
+        "The type \(typeName.prefix(40)) is not supported. Use text, integer, numeric, double "
+          + "precision, boolean, date, time, timestamp, timestamptz, interval, uuid or json.", at: cast)
+    }
+    var value: Fragment = "\(operand)"
+    if tokens[cast.range.lowerBound].syntax == "try_cast", cast.range.lowerBound < operand.range.lowerBound {
+      value = "castable(\(operand), '\(String(describing: type))')"
+    }
+    switch type {
+    case .integer: return "CAST(cast_integer(\(value)) AS INTEGER)"
+    case .boolean: return "cast_boolean(\(value))"
+    case .date: return "date(\(value))"
+    case .time, .timestamp, .timestamptz: return "cast_time(\(value), '\(String(describing: type))')"
+    case .json: return "json(\(value))"
+    case .uuid: return "lower(\(value))"
+    case .interval:
+      guard let milliseconds = try intervalLiteral(cast)?.value.fixedMilliseconds else {
+        return "interval_ms(\(try intervalLiteral(cast).map { "\($0.text.sqlLiteral)" } ?? value))"
+      }
+      return duration(milliseconds)
+    case .text where types[operand] == .boolean:
+      return "CASE \(value) WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
+    case .text, .paddedText:
+      guard let length = tokens[cast.typeTokens].first(where: { $0.kind == .number }) else { break }
+      return "substr(CAST(\(value) AS TEXT), 1, \(length.text))"
+    default: break
+    }
+    return isStandard ? nil : "CAST(\(value) AS \(type == .number ? typeName : "TEXT"))"
+  }
+
+  // MARK: Calls
+
+  /// Returns nil if the call means the same in both dialects.
+  func bind(call: Expression) throws(SQLError) -> Fragment? {
+    let arguments = call.children
+    if let aggregate = try bind(orderedAggregate: call) { return aggregate }
+    guard let first = arguments.first else { return nil }
+    let separator = tokens[first.range.upperBound + 1].syntax
+    switch call.name {
+    case "extract": return try part(tokens[call.token + 2].text.sqlLiteral, of: first)
+    case "date_part" where arguments.count == 2:
+      return try literal(first).map { field throws(SQLError) in try part(field.sqlLiteral, of: arguments[1]) }
+    case "position" where arguments.count == 2: return "instr(\(arguments[1]), \(first))"
+    case "substring" where separator == "from" || separator == "for":
+      guard arguments.count == 1 || literal(arguments[1]) == nil else {
+        throw error("To extract a pattern, use regexp_extract(text, pattern).", at: call)
+      }
+      return separator == "for"
+        ? "text_slice(\(first), 1, \(arguments[1]))" : "text_slice(\(arguments))"
+    case "trim" where first.range.lowerBound > call.token + 2 || separator == "from":
+      let name = ["leading": "ltrim", "trailing": "rtrim"][tokens[call.token + 2].syntax] ?? "trim"
+      return "\(name)(\(separator == "from" ? Array(arguments.reversed()) : arguments))"
+    case "min" where types[first].needsSortKey, "max" where types[first].needsSortKey:
+      guard arguments.count == 1, call.window == nil else {
+        throw error("\(call.name)() supports this type only as a plain aggregate.", at: call)
+      }
+      return try aggregate("\(call.name)_by(\(first), \(try sortKey(first, as: types[first])))", like: call)
+    case "greatest", "least":
+      guard !arguments.contains(where: { types[$0].needsSortKey }) else {
+        throw error("\(call.name)() does not support this type. Use CASE.", at: call)
+      }
+      return nil
+    case "sum" where types[first] == .interval, "avg" where types[first] == .interval:
+      return source(call.range, with: try [(first.range, milliseconds(first))] + clauses(of: call))
+    case "first" where spansShards(call.select), "last" where spansShards(call.select):
+      guard let table = call.select.sources[0].qualifier, call.window == nil else { return nil }
+      let condition: Fragment = call.filter.map { "(\($0)) AND " } ?? ""
+      let (name, time) = (call.name == "first" ? "min_by" : "max_by", tokens[table].text.sqlQuoted)
+      return "\(name)(\(first), \(time)._time) FILTER (WHERE \(condition)(\(first)) IS NOT NULL)"
+    default:
+      guard let name = Self.renamedFunctions[call.name] else { return nil }
+      let renamed: Hole = (call.token...call.token, "\(name)")
+      return source(call.range, with: try [renamed] + holes(arguments) + clauses(of: call))
+    }
+  }
+
+  /// Whether the order in which a `SELECT` reads its records is not their append order.
+  private func spansShards(_ select: Select) -> Bool {
+    followsAppendOrder && select.sources.first.flatMap(types.table(of:))?.hasSeveralShards == true
+  }
+
+  private func part(_ field: String, of value: Expression) throws(SQLError) -> Fragment {
+    let inner = value.withoutParentheses
+    if inner.kind == .cast, types.target(of: inner) == .interval, let (text, _) = try intervalLiteral(inner) {
+      return "interval_part(\(field), \(text.sqlLiteral))"
+    }
+    if inner.kind == .infix, inner.name == "-", !types[inner.children[1]].isInterval,
+      !types.isWhole(inner.children[1])
+    {
+      let epochs: [Fragment] = inner.children.map { "date_part('epoch', \($0))" }
+      return "interval_part(\(field), round((\(epochs[0]) - \(epochs[1])) * 1000, 3))"
+    }
+    let isSpan = types[value].isInterval || types[value] == .time
+    return "\(isSpan ? "interval_part" : "date_part")(\(field), \(value))"
+  }
+
+  /// Adds the `FILTER` of `call` to an aggregate that replaces it.
+  private func aggregate(_ replacement: Fragment, like call: Expression) throws(SQLError) -> Fragment {
+    guard call.window == nil else {
+      throw error("\(call.name)() cannot be a window function in this form.", at: call)
+    }
+    return call.filter.map { "\(replacement) FILTER (WHERE \($0))" } ?? replacement
+  }
+
+  private func bind(orderedAggregate call: Expression) throws(SQLError) -> Fragment? {
+    let (arguments, order) = (call.children, call.order)
+    if call.name == "percentile_cont", arguments.count == 1, order.count == 1 {
+      let fraction: Fragment = order[0].isDescending ? "1 - (\(arguments[0]))" : "\(arguments[0])"
+      return try aggregate("percentile_at(\(milliseconds(order[0].expression)), \(fraction))", like: call)
+    }
+    guard let isText = Self.listAggregates[call.name], (1...(isText ? 2 : 1)).contains(arguments.count)
+    else {
+      guard order.isEmpty else {
+        throw error("\(call.name)() cannot sort its input. Sort the rows in a subquery.", at: call)
+      }
+      return nil
+    }
+    if order.isEmpty, call.name.contains("group") { return nil }
+    // Without an order, PostgreSQL sorts the values of DISTINCT.
+    let isDistinct = tokens[call.token + 2].syntax == "distinct"
+    var keys: [Fragment] = isDistinct && order.isEmpty ? ["\(arguments[0])"] : []
+    var flags = (isDistinct ? "u" : "-") + (keys.isEmpty ? "" : "a")
+    for term in order {
+      keys.append(try sortKey(term.expression, as: types[term.expression]))
+      let hasPlace = term.end - term.expression.range.upperBound >= 2
+      let hasNullsFirst = hasPlace ? tokens[term.end].syntax == "first" : term.isDescending
+      let letter = term.isDescending ? "d" : "a"
+      flags += hasNullsFirst ? letter.uppercased() : letter
+    }
+    let separator: Fragment = !isText ? "NULL" : arguments.count == 2 ? "coalesce(\(arguments[1]), '')" : "','"
+    let list: [Fragment] = ["\(arguments[0])", separator, "\(flags.sqlLiteral)"] + keys
+    return try aggregate("sorted_agg(\(list))", like: call)
+  }
+}

@@ -1,0 +1,186 @@
+// Binds comparisons, pattern matching and arithmetic.
+import Wire
+
+extension Binder {
+  /// Returns nil if the operation means the same in both dialects.
+  func bind(operation: Expression) throws(SQLError) -> Fragment? {
+    let (left, right) = (operation.children[0], operation.children[1])
+    let isNegated = ["not", "!"].contains(tokens[operation.token - 1].syntax)
+    func test(_ call: Fragment) -> Fragment { isNegated ? "(NOT \(call))" : call }
+    switch operation.name {
+    case "like", "ilike": return test("text_\(operation.name)(\(operation.children))")
+    case "~":
+      let ignoresCase = tokens[operation.token + 1].syntax == "*"
+      return test(ignoresCase ? "(\(left) REGEXP ('(?i)' || (\(right))))" : "(\(left) REGEXP \(right))")
+    case "^": return "pow(\(left), \(right))"
+    case "at":
+      return "\(types[left] == .timestamp ? "from_local" : "to_local")(\(left), \(right))"
+    case "||":
+      // SQLite would join the text before it computes.
+      let operands: [Hole] = [left, right].map { operand in
+        let computes = operand.kind == .infix && !["||", "->", "->>"].contains(operand.name)
+        return (operand.range, computes ? "(\(operand))" : "\(operand)")
+      }
+      return source(operation.range, with: operands)
+    case "+", "-": return try bind(sum: operation)
+    case "*", "/", "%": return try bind(product: operation)
+    case _ where right.kind == .quantifier: return try bind(quantified: operation)
+    case "is" where right.kind == .literal && literal(right) == nil: return nil
+    default: return operation.isComparison ? try bind(comparison: operation) : nil
+    }
+  }
+
+  // MARK: Comparisons
+
+  /// Returns a value whose order and equality are those of `type`.
+  func sortKey(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
+    switch type {
+    case .enumeration(let labels):
+      if let label = literal(value), !labels.contains(label) {
+        let all = labels.prefix(20).map(\.sqlLiteral).joined(separator: ", ")
+        throw error("\(label.sqlLiteral) is not a value of the enum, which has \(all).", at: value)
+      }
+      return "enum_position(\(value), \(JSONValue.array(labels.map(JSONValue.string)).text().sqlLiteral))"
+    case .time, .interval: return types[value] == .duration ? "\(value)" : "interval_ms(\(value))"
+    case .money: return "money_amount(\(value))"
+    case .paddedText: return "rtrim(\(value))"
+    case .unordered(let name):
+      throw error("Values of the type \(name) cannot be ordered. Cast them to text.", at: value)
+    default: return "\(value)"
+    }
+  }
+
+  /// Gives every operand the first type that one of them is known to have.
+  func bind(comparison: Expression) throws(SQLError) -> Fragment? {
+    let operands = comparison.children
+    let known = operands.map { types[$0] }.filter { $0 != .unknown }
+    guard comparison.query == nil, let type = known.first(where: \.needsSortKey) ?? known.first
+    else { return nil }
+    var needsKeys = type.needsSortKey
+    switch type {
+    case .enumeration, .unordered: needsKeys = comparison.isInequality || comparison.kind == .between
+    default: break
+    }
+    let converted = try operands.map { operand throws(SQLError) -> Hole in
+      (operand.range, needsKeys ? try sortKey(operand, as: type) : try constant(operand, as: type))
+    }
+    return source(comparison.range, with: converted)
+  }
+
+  /// A literal in quotes takes the type of the other operand.
+  private func constant(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
+    guard let text = literal(value) else { return "\(value)" }
+    switch type {
+    case .integer, .number:
+      guard Array(text.utf8).withUnsafeBytes(JSONNumber.isSpelled) else {
+        throw error("\(text.sqlLiteral) is compared with a number, but is not one.", at: value)
+      }
+      return "(\(text))"
+    case .boolean: return "cast_boolean(\(value))"
+    case .uuid: return "\(text.asciiLowercased.sqlLiteral)"
+    case .duration: return "interval_ms(\(value))"
+    default: return "\(value)"
+    }
+  }
+
+  private func bind(quantified comparison: Expression) throws(SQLError) -> Fragment? {
+    let (subject, quantifier) = (comparison.children[0], comparison.children[1])
+    let isAll = quantifier.name == "all"
+    guard isAll ? ["<>", "!="].contains(comparison.name) : comparison.isEquality else { return nil }
+    let keyword = isAll ? "NOT IN" : "IN"
+    if let query = quantifier.query { return "\(subject) \(keyword) (\(query))" }
+    var array = quantifier.children[0].withoutParentheses
+    if array.kind == .cast, tokens[array.typeTokens.upperBound - 1].text.isEmpty {
+      array = array.children[0].withoutParentheses
+    }
+    let items: [Fragment]
+    if array.kind == .array {
+      items = try array.children.map { item throws(SQLError) in try constant(item, as: types[subject]) }
+    } else if literal(array) != nil {
+      throw error("Write the array as ARRAY['a', 'b'] or ARRAY[1, 2].", at: array)
+    } else {
+      items = ["SELECT value FROM json_each(\(array))"]
+    }
+    return "\(subject) \(keyword) (\(items))"
+  }
+
+  // MARK: Arithmetic
+
+  /// The milliseconds of an interval, or any other value unchanged.
+  func milliseconds(_ value: Expression) -> Fragment {
+    types[value] == .interval ? "interval_ms(\(value))" : "\(value)"
+  }
+
+  private func bind(product: Expression) throws(SQLError) -> Fragment {
+    let (left, right) = (product.children[0], product.children[1])
+    var divisor = milliseconds(right)
+    let token = tokens[right.withoutParentheses.token]
+    if product.name != "*", token.kind != .number || Double(token.text) == 0 {
+      divisor = "nonzero(\(divisor))"
+    }
+    // The sum of a bigint column is a numeric, whose quotient has a fraction.
+    let dividend: Fragment =
+      product.name == "/" && isSumOfBigints(left) ? "CAST(\(left) AS NUMERIC)" : milliseconds(left)
+    return source(product.range, with: [(left.range, dividend), (right.range, divisor)])
+  }
+
+  private func isSumOfBigints(_ value: Expression) -> Bool {
+    guard let call = names.origin(of: value).expression, call.kind == .call, call.name == "sum",
+      let argument = call.children.first,
+      case .column(let item, let name) = names.origin(of: argument)
+    else { return false }
+    return types.table(of: item)?.columns.first { $0.name == name }?.type == "bigint"
+  }
+
+  /// An interval that keeps its months and days apart, and the number by which it is multiplied.
+  private struct Shift {
+    var interval: Fragment
+    /// Set if the interval is a literal of whole milliseconds without months.
+    var milliseconds: Int64?
+    var factor: Expression?
+  }
+
+  private func shift(_ value: Expression) throws(SQLError) -> Shift? {
+    let inner = value.withoutParentheses
+    if inner.kind == .infix, inner.name == "*", types[inner] == .duration {
+      let side = types[inner.children[0]].isInterval ? 0 : 1
+      guard var shift = try shift(inner.children[side]), shift.factor == nil else { return nil }
+      shift.factor = inner.children[1 - side]
+      return shift
+    }
+    guard inner.kind == .cast, types.target(of: inner) == .interval else {
+      return types[inner] == .interval ? Shift(interval: "\(inner)") : nil
+    }
+    guard let (text, interval) = try intervalLiteral(inner) else {
+      return Shift(interval: "\(inner.children[0])")
+    }
+    return Shift(interval: "\(text.sqlLiteral)", milliseconds: interval.fixedMilliseconds)
+  }
+
+  private func bind(sum: Expression) throws(SQLError) -> Fragment? {
+    var (time, span) = (sum.children[0], sum.children[1])
+    if types[time].isInterval, types[span].isInterval {
+      return "(\(milliseconds(time)) \(sum.name) \(milliseconds(span)))"
+    }
+    if sum.name == "+", types[time].isInterval { swap(&time, &span) }
+    if types[time] == .date, types.isWhole(span) {
+      return "date(add_interval(\(time), '1 day', \(sum.name)(\(span))))"
+    }
+    guard let shift = try shift(span) else { return nil }
+    let isClock = tokens[time.withoutParentheses.token].syntax == "current_timestamp"
+    if let milliseconds = shift.milliseconds, isClock || types[time] == .instant {
+      // A view can follow the clock in this form.
+      let fixed = duration(milliseconds)
+      let amount: Fragment = shift.factor.map { "(\($0)) * \(fixed)" } ?? fixed
+      return isClock ? "iso(now() \(sum.name) \(amount))" : "(\(time) \(sum.name) \(amount))"
+    }
+    let factor: Fragment = shift.factor.map { "(\($0))" } ?? "1"
+    let result: Fragment = "add_interval(\(time), \(shift.interval), \(sum.name)\(factor))"
+    return types[time] == .instant ? "ms(\(result))" : result
+  }
+
+  func duration(_ milliseconds: Int64) -> Fragment {
+    let call = "ms('\(DurationText.format(.milliseconds(abs(milliseconds))))')"
+    return milliseconds < 0 ? "(-\(call))" : "\(call)"
+  }
+}

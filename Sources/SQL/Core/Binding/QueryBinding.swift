@@ -1,0 +1,192 @@
+// Binds the clauses of a query: its results, sources, order and limits, and `DISTINCT ON`.
+import Wire
+
+extension Binder {
+  func bind(_ query: Query) throws(SQLError) -> Fragment {
+    var all: [Hole] = query.commonTables.values.map { ($0.query.range, "\($0.query)") }
+    try checkOperators(of: query)
+    if let last = query.limitTokens.last {
+      all.append((query.limitTokens.lowerBound...last, limits(of: query)))
+    }
+    if let select = query.selects.first(where: { !$0.distinctTerms.isEmpty }) {
+      let end = query.order.last?.end ?? select.range.upperBound
+      all.append((select.range.lowerBound...end, try bind(distinctOn: select)))
+      return source(query.range, with: all)
+    }
+    for select in query.selects { all += try results(of: select) + clauses(of: select) }
+    return source(query.range, with: try all + holes(query.order, canNameResults: true))
+  }
+
+  func holes(of window: Window) throws(SQLError) -> [Hole] {
+    try holes(window.partition) + holes(window.order, canNameResults: false)
+  }
+
+  /// SQLite applies the operators from left to right, while `INTERSECT` should come first.
+  private func checkOperators(of query: Query) throws(SQLError) {
+    let operators = query.selects.dropFirst().map(\.operatorToken)
+    for (first, second) in zip(operators, operators.dropFirst())
+    where tokens[second].syntax == "intersect" && tokens[first].syntax != "intersect" {
+      throw text.error("Put an INTERSECT after UNION or EXCEPT in a subquery.", at: second)
+    }
+  }
+
+  private func limits(of query: Query) -> Fragment {
+    let range = query.limitTokens.lowerBound...query.limitTokens.upperBound - 1
+    let count = query.limits.first { $0 !== query.offset }
+    let words = tokens[range].map(\.syntax)
+    if count != nil, words[0] == "limit", !words.contains("row"), !words.contains("rows") {
+      return source(range, with: holes(query.limits))
+    }
+    let limit: Fragment = count.map { "\($0)" } ?? (words.contains("fetch") ? "1" : "-1")
+    return query.offset.map { "LIMIT \(limit) OFFSET \($0)" } ?? "LIMIT \(limit)"
+  }
+
+  // MARK: Results and sources
+
+  /// A cast with `::` keeps the name of its column, and any other expression is named after its text.
+  private func name(of result: Select.Result, _ value: Expression) -> String {
+    var inner = value.withoutParentheses
+    while inner.kind == .cast, tokens[inner.token - 1].syntax == "::" { inner = inner.children[0] }
+    return (result.nameToken ?? (inner.kind == .column ? inner.token : nil)).map { tokens[$0].text }
+      ?? text.source(of: Range(value.range))
+  }
+
+  private func results(of select: Select) -> [Hole] {
+    findDependentColumns(of: select)
+    return select.results.compactMap { result in
+      guard let value = result.expression else { return nil }
+      let parts: [Fragment.Part] =
+        result.nameToken != nil
+        ? [.expression(value)]
+        : [.resultStart, .expression(value), .resultEnd(name: name(of: result, value))]
+      return (value.range, Fragment(parts: parts))
+    }
+  }
+
+  /// Everything between the result list and `ORDER BY`.
+  private func clauses(of select: Select) throws(SQLError) -> [Hole] {
+    let conditions = [select.condition, select.having] + select.sources.map(\.condition)
+    var all = holes(
+      conditions.compactMap { $0 } + select.groupConditions + select.groupTerms + select.rows)
+    for window in select.windows { all += try holes(of: window.definition) }
+    for item in select.sources {
+      switch item.kind {
+      case .function(let arguments): all += holes(arguments)
+      case .subquery(let query):
+        guard let alias = item.qualifier, !item.columnTokens.isEmpty else {
+          all.append((query.range, "\(query)"))
+          continue
+        }
+        let columns = item.columnTokens.map { source($0...$0) }
+        let inner: Fragment = "WITH _renamed(\(columns)) AS (\(query))"
+        all.append((item.range, "(\(inner) SELECT * FROM _renamed) AS \(source(alias...alias))"))
+      case .named:
+        let token = item.range.lowerBound
+        guard tokens[token].text.hasPrefix("public."), let name = types.table(of: item)?.name,
+          name != tokens[token].text
+        else { continue }
+        all.append((token...token, "\(name.sqlQuoted)"))
+      }
+    }
+    return all
+  }
+
+  /// Finds the ungrouped columns of each table whose whole primary key is in `GROUP BY`.
+  private func findDependentColumns(of select: Select) {
+    let terms = select.groupTerms.map { names.expression(ofTerm: $0).withoutParentheses }
+    for item in select.sources where !terms.isEmpty {
+      let grouped = terms.filter { names.source(of: $0) === item }.map { tokens[$0.token].text }
+      guard !grouped.isEmpty, let key = types.table(of: item)?.columns.filter(\.isKey), !key.isEmpty,
+        key.allSatisfy({ grouped.contains($0.name) })
+      else { continue }
+      var pending = select.outputs.filter { names.expression(ofTerm: $0) === $0 || $0.clause != .orderBy }
+      while let value = pending.popLast() {
+        guard !value.isAggregate, !terms.contains(where: { $0 === value }) else { continue }
+        pending += value.parts
+        guard names.source(of: value) === item, !grouped.contains(tokens[value.token].text) else {
+          continue
+        }
+        dependentColumns.insert(ObjectIdentifier(value))
+      }
+    }
+  }
+
+  // MARK: Order
+
+  private func holes(_ terms: [OrderTerm], canNameResults: Bool) throws(SQLError) -> [Hole] {
+    try terms.map { term throws(SQLError) in
+      let written = term.expression
+      let value = canNameResults ? sortedValue(written) : written
+      var key: Fragment = "\(written)"
+      if types[value].needsSortKey {
+        guard !canNameResults || written.select.query.selects.count == 1 else {
+          throw error("Sort this column outside the UNION, in a SELECT around it.", at: written)
+        }
+        key = try sortKey(value, as: types[value])
+      }
+      return (written.range.lowerBound...term.end, sorting(key, by: term, value))
+    }
+  }
+
+  private func sortedValue(_ term: Expression) -> Expression {
+    let select = term.select
+    guard select.query.selects.count > 1, term.kind == .column,
+      let result = select.query.selects[0].results.first(where: { result in
+        result.expression.map { name(of: result, $0) } == tokens[term.token].text
+      })
+    else { return names.expression(ofTerm: term) }
+    return result.expression ?? term
+  }
+
+  /// Adds the term's direction to `key`. `NULL` is greater than every value.
+  private func sorting(_ key: Fragment, by term: OrderTerm, _ value: Expression) -> Fragment {
+    let last = term.expression.range.upperBound
+    var parts = key.parts + [.source(tokens[last].range.upperBound..<tokens[term.end].range.upperBound)]
+    if term.end - last < 2, mayBeNull(value) {
+      parts.append(.text(term.isDescending ? " NULLS FIRST" : " NULLS LAST"))
+    }
+    return Fragment(parts: parts)
+  }
+
+  /// SQLite can use the order of a scan or of the groups only if a term has no `NULLS` clause.
+  private func mayBeNull(_ value: Expression) -> Bool {
+    if value.select.query.selects.count > 1 { return true }
+    if value.kind == .call, value.name == "count" { return false }
+    guard value.kind == .column, ["_time", "_offset", "_shard"].contains(tokens[value.token].text),
+      let item = names.source(of: value), names.stream(of: item) != nil
+    else { return true }
+    return item.isOptional || item.select.hasIrregularJoin
+  }
+
+  /// Numbers the rows of each combination of the terms, and keeps the first.
+  private func bind(distinctOn select: Select) throws(SQLError) -> Fragment {
+    let values = select.results.compactMap(\.expression)
+    guard select.query.selects.count == 1, values.count == select.results.count else {
+      throw error(
+        "DISTINCT ON cannot be combined with * or UNION. Name the columns, or use a subquery.",
+        at: select.distinctTerms[0])
+    }
+    findDependentColumns(of: select)
+    var inner: [Fragment] = values.indices.map { "\(values[$0]) AS _result\(String($0))" }
+    let outer: [Fragment] = zip(select.results, values).enumerated().map { index, result in
+      "_result\(String(index)) AS \(name(of: result.0, result.1).sqlQuoted)"
+    }
+    var (ranking, order) = ([Fragment](), [Fragment]())
+    for (index, term) in select.order.enumerated() {
+      let value = names.expression(ofTerm: term.expression)
+      let key = try sortKey(value, as: types[value])
+      inner.append("\(key) AS _order\(String(index))")
+      ranking.append(sorting(key, by: term, value))
+      order.append(sorting("_order\(String(index))", by: term, value))
+    }
+    let partition = select.distinctTerms.map(names.expression(ofTerm:))
+    let sorted: [Fragment] = [ranking, order].map { $0.isEmpty ? "" : " ORDER BY \($0)" }
+    inner.append("row_number() OVER (PARTITION BY \(partition)\(sorted[0])) AS _rank")
+    let rows = source(
+      select.range,
+      with: try clauses(of: select) + [
+        (select.range.lowerBound...select.resultRange.upperBound, "SELECT \(inner) ")
+      ])
+    return "SELECT \(outer) FROM (\(rows)) WHERE _rank = 1\(sorted[1]) "
+  }
+}
