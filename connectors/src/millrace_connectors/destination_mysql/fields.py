@@ -4,12 +4,15 @@ A type is the text of a column definition. Its comment distinguishes the connect
 """
 from __future__ import annotations
 
+import datetime
 import re
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any
 
 from ..destination_keys import NUMBER, canonical_number
+from ..destination_records import Column
+from ..destination_types import CLOCK, MINUTES_AND_SECONDS, MONTH_AND_DAY, all_match
 from ..values import HALF_PAIR, Number, readable_json, without_half_pairs
 
 NULL = "NULL"
@@ -22,7 +25,19 @@ INTEGER = "bigint COMMENT 'millrace:number'"
 DECIMALS = [f"decimal({WHOLE_DIGITS_MAX + scale},{scale}) COMMENT 'millrace:number'" for scale in range(SCALE_MAX + 1)]
 NUMBERS = [INTEGER, *DECIMALS]
 """Each of these types holds all values of the types before it."""
-OWN_TYPES = {TEXT, JSON, BOOLEAN, *NUMBERS}
+DATE = "date COMMENT 'millrace:date'"
+TIME = "time(6) COMMENT 'millrace:time'"
+TIMESTAMP = "datetime(6) COMMENT 'millrace:timestamp'"
+TIMESTAMP_UTC = "datetime(6) COMMENT 'millrace:timestamptz'"  # MySQL's TIMESTAMP type ends in 2038
+DECLARED_TYPES = {"date": DATE, "time": TIME, "timestamp": TIMESTAMP, "timestamptz": TIMESTAMP_UTC}
+EXACT_TEXTS = {
+    DATE: re.compile(rf"[0-9]{{4}}{MONTH_AND_DAY}"),
+    TIME: re.compile(rf"-?(?!838:59:59\.)([0-7]?[0-9][0-9]|8[0-2][0-9]|83[0-8]){MINUTES_AND_SECONDS}"),
+    TIMESTAMP: re.compile(rf"[0-9]{{4}}{MONTH_AND_DAY}[T ]{CLOCK}"),
+    TIMESTAMP_UTC: re.compile(rf"[0-9]{{4}}{MONTH_AND_DAY}[T ]{CLOCK}(Z|\+00:00)"),
+}
+"""The strings that each temporal type stores exactly, if their day exists."""
+OWN_TYPES = {TEXT, JSON, BOOLEAN, *NUMBERS, *EXACT_TEXTS}
 SCHEMA_TYPES = {"string": TEXT, "integer": INTEGER, "number": INTEGER, "boolean": BOOLEAN, "object": JSON,
                 "array": JSON}
 SHORT_NUMBER_LENGTH_MAX = 18  # every integer of this length fits a BIGINT
@@ -52,11 +67,36 @@ def type_of_number(number: str) -> str:
     return INTEGER if scale == 0 and -(1 << 63) <= Decimal(number) < 1 << 63 else DECIMALS[scale]
 
 
+def fit_temporal(values: Column, column_type: str) -> bool:
+    """Whether `column_type` is a temporal type that holds all values exactly."""
+    if column_type not in EXACT_TEXTS or not all_match(EXACT_TEXTS[column_type], values):
+        return False
+    if column_type != TIME:
+        try:
+            for day in {text[:len("YYYY-MM-DD")] for text in values.texts() if text}:
+                datetime.date.fromisoformat(day)
+        except ValueError:
+            return False
+    return True
+
+
+def text_expression(column: str, column_type: str) -> str:
+    """Returns the SQL for the string in a text or temporal column, in the format of the included sources."""
+    if column_type not in EXACT_TEXTS:
+        return column
+    text = f"REPLACE(CAST({column} AS CHAR), ' ', 'T')"
+    if column_type != DATE:
+        text = f"TRIM(TRAILING '.' FROM TRIM(TRAILING '0' FROM {text}))"
+    return f"CONCAT({text}, '+00:00')" if column_type == TIMESTAMP_UTC else text
+
+
 def widest(*types: str) -> str:
     """Returns the narrowest type that holds the values of all `types`."""
     if all(name in NUMBERS for name in types):
         return max(types, key=NUMBERS.index)
-    return types[0] if len(set(types)) == 1 else JSON
+    if len(set(types)) == 1:
+        return types[0]
+    return TEXT if all(name == TEXT or name in EXACT_TEXTS for name in types) else JSON
 
 
 def encode(values: Sequence[Any], column_type: str, kinds: set[type]) -> tuple[Sequence[str], list[int]]:
@@ -67,6 +107,8 @@ def encode(values: Sequence[Any], column_type: str, kinds: set[type]) -> tuple[S
         return strings([None if value is None else readable_json(value) for value in values]), []
     if kinds != {str}:
         values = [text_of(value, column_type) for value in values]
+    if column_type == TIMESTAMP_UTC:  # MariaDB rejects an offset, and MySQL converts it to the session's time zone
+        values = [value and value.removesuffix("+00:00").removesuffix("Z") for value in values]
     joined = "".join(filter(None, values))
     if joined.isascii() or not HALF_PAIR.search(joined):
         return strings(values), []

@@ -18,6 +18,7 @@ from ..destination import Stream
 from ..destination_keys import Changes, canonical_number
 from ..destination_records import Column
 from ..destination_state import chunks, literal, literals
+from ..destination_types import declared_type
 from ..protocol import ConfigError
 from ..tables import BOOKKEEPING, Progress, RecordError, Table, type_for_schema
 from ..values import Number, milliseconds_of, quote_in_ascii, quoted, without_half_pairs
@@ -205,6 +206,8 @@ class MySQLTable(Table):
         if present not in fields.OWN_TYPES:
             self._check_user_type(name, values, wanted, is_key=member in self.stream.key)
             return name
+        if fields.fit_temporal(values, present):
+            wanted = present
         if (widened := fields.widest(present, wanted)) != present:
             if widened == fields.JSON and not any(self._has_values(table, name) for table in self.tables):
                 widened = wanted
@@ -231,19 +234,24 @@ class MySQLTable(Table):
 
     def convert(self, table: Name, name: str, old_type: str, new_type: str) -> None:
         column, alter = quoted(name), f"ALTER TABLE {quoted(*table)}"
-        if new_type == fields.JSON and any(row[4] == name for row in self.query(f"SHOW INDEX FROM {quoted(*table)}")):
-            raise RecordError(f"the column {column} must change to JSON text to hold its value, but an index uses it")
-        if new_type != fields.JSON or old_type in fields.NUMBERS or not self._has_values(table, name):
+        is_json = new_type == fields.JSON
+        becomes_text = is_json or new_type == fields.TEXT and old_type in fields.EXACT_TEXTS
+        form = "JSON text" if is_json else "text"
+        if becomes_text and any(row[4] == name for row in self.query(f"SHOW INDEX FROM {quoted(*table)}")):
+            raise RecordError(f"the column {column} must change to {form} to hold its value, but an index uses it")
+        if not becomes_text or old_type in fields.NUMBERS or not self._has_values(table, name):
             self.execute(f"{alter} MODIFY {column} {new_type}")
             return
         # The values and the type must change in one step, so the new values are prepared in a second column.
         if any(row[0] == CONVERTED for row in self._definitions(table)):
             self.execute(f"{alter} DROP {CONVERTED}")
         self.execute(f"{alter} ADD {CONVERTED} {new_type} AFTER {column}")
-        value = f"ELT({column} + 1, 'false', 'true')" if old_type == fields.BOOLEAN else f"JSON_QUOTE({column})"
+        value = fields.text_expression(column, old_type)
+        if is_json:
+            value = f"ELT({column} + 1, 'false', 'true')" if old_type == fields.BOOLEAN else f"JSON_QUOTE({value})"
         self._execute_exactly(f"UPDATE {quoted(*table)} SET {CONVERTED} = {value}")
         if self.any(f"SELECT 1 FROM {quoted(*table)} WHERE {CONVERTED} IS NULL AND {column} IS NOT NULL LIMIT 1"):
-            raise ConfigError(f"The server cannot convert the column {column} of {quoted(*table)} to JSON text."
+            raise ConfigError(f"The server cannot convert the column {column} of {quoted(*table)} to {form}."
                               " Filter out the values of other types, and restart the connector.")
         self.execute(f"{alter} DROP {column}, CHANGE {CONVERTED} {column} {new_type}, ALGORITHM = COPY")
 
@@ -257,7 +265,8 @@ class MySQLTable(Table):
         return fields.encode(values, type, kinds)
 
     def type_of_schema(self, schema: dict[str, Any]) -> str | None:
-        return type_for_schema(schema, fields.SCHEMA_TYPES)
+        found = type_for_schema(schema, fields.SCHEMA_TYPES)
+        return fields.DECLARED_TYPES.get(declared_type(schema) or "", found) if found == fields.TEXT else found
 
     def type_of_column(self, schema: dict[str, Any]) -> str:
         found = super().type_of_column(schema)

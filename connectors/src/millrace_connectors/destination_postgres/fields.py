@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterable
 
 from ..destination_records import Column
+from ..destination_types import CLOCK, FRACTION, MONTH_AND_DAY
 from ..values import UNSTORABLE, Number, json_text
 
 NULL = "\\N"
@@ -21,6 +22,24 @@ NEGATIVE_ZERO = re.compile(r"-0(?![.\d])|-0\.0")
 LONG_EXPONENT = re.compile(r"[eE][+-]?\d{3}")
 LONG_NUMBER = re.compile(r"\d{9999}")
 SUSPECT_ESCAPE = re.compile(r"\\u0000|\\ud[89a-f]")
+
+DATE = rf"(?!0000)[0-9]{{4,7}}{MONTH_AND_DAY}"
+OFFSET = r"(Z|[+-](0[0-9]|1[0-5])(:[0-5][0-9])?)"
+COUNT = r"-?[0-9]{1,10}"
+DECLARED_TYPES = {"timestamptz": "timestamp with time zone", "timestamp": "timestamp without time zone",
+                  "date": "date", "time": "time without time zone", "interval": "interval", "uuid": "uuid"}
+"""The catalog's name for each result of `declared_type`."""
+EXACT_TEXTS = {DECLARED_TYPES[name]: re.compile(pattern) for name, pattern in {
+    "timestamptz": rf"{DATE}[T ]{CLOCK}{OFFSET}( BC)?|-?infinity",
+    "timestamp": rf"{DATE}[T ]{CLOCK}( BC)?|-?infinity",
+    "date": rf"{DATE}( BC)?|-?infinity",
+    "time": rf"{CLOCK}|24:00:00",
+    "interval": rf"P(?=.*[0-9])({COUNT}Y)?({COUNT}M)?({COUNT}D)?(T({COUNT}H)?({COUNT}M)?({COUNT}{FRACTION}S)?)?"
+                "|-?infinity",
+    "uuid": r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}",
+}.items()}
+"""The strings that each type stores exactly or rejects. PostgreSQL also accepts others, but changes them: it evaluates
+`now`, drops the time of a `date` and the offset of a `timestamp`, and assumes a zone for a `timestamptz`."""
 
 
 def type_of(kinds: set) -> str:

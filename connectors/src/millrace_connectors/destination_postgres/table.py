@@ -5,8 +5,9 @@ import psycopg
 
 from ..destination_keys import SHARD_DIGITS_MAX, Changes
 from ..destination_records import Column
+from ..destination_types import all_match, declared_type
 from ..protocol import ConfigError
-from ..tables import BOOKKEEPING, RECORD_IDENTITY, Table, type_for_schema
+from ..tables import BOOKKEEPING, RECORD_IDENTITY, RecordError, Table, type_for_schema
 from ..values import Number, quoted
 from . import fields
 
@@ -30,6 +31,8 @@ IS_DELETE = "given._airbyte_generation_id IS NULL"  # how the temporary table ma
 # These settings change the text of values, and therefore their hashes.
 TEXT_SETTINGS = "SELECT pg_backend_pid(), " + ", ".join(f"current_setting('{name}')" for name in (
     "TimeZone", "IntervalStyle", "extra_float_digits", "bytea_output", "lc_monetary"))
+# With the values 'UTC' and 'iso_8601', to_jsonb writes times and intervals as source-postgres does.
+SET_STYLE = "SELECT set_config('TimeZone', %s, true), set_config('IntervalStyle', %s, true)"
 INDEXES = "SELECT relname FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid WHERE indrelid = %s::regclass"
 LACKS_IDENTITY = """
 SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -79,6 +82,8 @@ class PostgresTable(Table):
             if not self.relaxes_types or member in self.stream.key or self.accepts(name, values, kinds):
                 return name
             self.free_type(name)
+        if self.columns.get(name) in fields.EXACT_TEXTS:
+            self.fit_declared_type(name, values, is_key=member in self.stream.key)
         present = self.columns.get(name)
         if present in OWN_TYPES - {wanted, "jsonb"} and not (present == "numeric" and fields.fit_numeric(values)):
             if self.has_values(name):
@@ -88,12 +93,29 @@ class PostgresTable(Table):
                 self.retype(name, wanted, f"{quoted(name)}::text::{wanted}")
         return name
 
+    def fit_declared_type(self, name: str, values: Column, is_key: bool) -> None:
+        """Changes a time, interval or UUID column to text unless it holds all values exactly.
+
+        Raises RecordError for a key column that has values, because their text may differ from that of later records.
+        """
+        present = self.columns[name]
+        if all_match(fields.EXACT_TEXTS[present], values) and (
+                not self.relaxes_types or self.accepts(name, values, values.kinds)):
+            return
+        if is_key and self.has_values(name):
+            raise RecordError(f"the key column {quoted(name)} has the type {present}, which cannot hold its value. To"
+                              " store such keys, change the column to text and replace the table's rows")
+        self.retype(name, "text", f"to_jsonb({quoted(name)}) #>> '{{}}'", uses_source_style=True)
+
     def has_values(self, name: str) -> bool:
         return any(self.any(f"SELECT 1 FROM {quoted(*table)} WHERE {quoted(name)} IS NOT NULL LIMIT 1")
                    for table in self.tables)
 
-    def retype(self, name: str, type: str, expression: str) -> None:
+    def retype(self, name: str, type: str, expression: str, uses_source_style: bool = False) -> None:
         self.verify_values()  # the checksum starts again with the new type
+        [style] = self.query("SELECT current_setting('TimeZone'), current_setting('IntervalStyle')")
+        if uses_source_style:
+            self.connection.execute(SET_STYLE, ["UTC", "iso_8601"])
         try:
             self.alter(f"ALTER COLUMN {quoted(name)} TYPE {type} USING {expression}")
         except psycopg.errors.FeatureNotSupported as error:
@@ -101,6 +123,7 @@ class PostgresTable(Table):
                 f"the column {quoted(name)} of {quoted(*self.target)} must change from {self.columns[name]} to {type}"
                 f" to store a new value, but {error.diag.message_detail or error.diag.message_primary}. Drop the"
                 " dependent object, restart the connector, and then create the object again") from error
+        self.connection.execute(SET_STYLE, style)
         self.columns[name] = self.state.columns[name] = type
 
     def convert(self, table: tuple, name: str, old_type: str, new_type: str) -> None:
@@ -130,7 +153,8 @@ class PostgresTable(Table):
     def may_hold(self, name: str, value) -> bool:
         present = self.columns[name]
         return (value is None or self.has_user_type(name) or present in ("jsonb", fields.type_of({type(value)}))
-                or present == "numeric" and fields.fit_numeric([value]))
+                or present == "numeric" and fields.fit_numeric([value])
+                or present in fields.EXACT_TEXTS and all_match(fields.EXACT_TEXTS[present], Column([value])))
 
     def can_parse(self, name: str, value: object) -> bool:
         return value is None or name not in self.columns or self.accepts(name, Column([value]), {type(value)})
@@ -154,8 +178,9 @@ class PostgresTable(Table):
             columns["_airbyte_generation_id"] = [None if is_delete else generation for is_delete in changes.deletes]
         if has_deletes or any(fields.NULL in columns[name] for name in self.key_columns()):
             self.expects_new = False
-        # Keys that differ as JSON can be equal in the user's type, or after `nearest`.
-        may_repeat_keys = any(map(self.has_user_type, self.key_columns())) or any(columns["_airbyte_meta"])
+        # Keys that differ as JSON can be equal in the user's type, in a declared type, or after `nearest`.
+        may_repeat_keys = any(columns["_airbyte_meta"]) or any(
+            self.has_user_type(name) or self.columns[name] in fields.EXACT_TEXTS for name in self.key_columns())
         added = self.stage_and_insert(columns)
         return self.merge_staged(has_deletes, may_repeat_keys) if added is None else added
 
@@ -313,4 +338,5 @@ class PostgresTable(Table):
         self.execute(f"CREATE UNIQUE INDEX {quoted(name)} ON {quoted(*table)} ({key}) {nulls}")
 
     def type_of_schema(self, schema: dict) -> str | None:
-        return type_for_schema(schema, TYPES)
+        found = type_for_schema(schema, TYPES)
+        return fields.DECLARED_TYPES.get(declared_type(schema), found) if found == "text" else found
