@@ -97,7 +97,8 @@ enum CastFunctions {
       }
     }
     try call.reject(
-      "A value is not one of its enum. If the source has added it, reset the query or view.")
+      "A value is not one of its enum's. If it was added to the database, pause and resume the "
+        + "source, and then reset the queries and views that order by it.")
   }
 
   /// Reads PostgreSQL's `-$1,200.50`.

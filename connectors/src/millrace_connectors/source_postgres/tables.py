@@ -26,7 +26,8 @@ SELECT c.oid, n.nspname, c.relname, c.relkind = 'p', c.relreplident,
     EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique AND NOT indimmediate),
     json_agg(json_build_array(
         format_type(a.atttypid, a.atttypmod), format_type(b.oid, greatest(a.atttypmod, t.typtypmod)),
-        b.typname = 'citext' OR NOT coalesce(l.collisdeterministic, true)) ORDER BY a.attnum)
+        b.typname = 'citext' OR NOT coalesce(l.collisdeterministic, true),
+        (SELECT array_agg(enumlabel ORDER BY enumsortorder) FROM pg_enum WHERE enumtypid = b.oid)) ORDER BY a.attnum)
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
 JOIN pg_type t ON t.oid = a.atttypid JOIN pg_type b ON b.oid = coalesce(nullif(t.typbasetype, 0), t.oid)
@@ -96,12 +97,20 @@ def load_tables(connection, config: dict) -> dict[tuple, Table]:
                    if not publication or publication.publishes_column(oid, column, kind)}
         if columns:
             key = key if key and set(key) <= set(columns) else []
-            properties = {column: column_schema(columns[column].schema, declared, scale_of(base), ignores_case,
-                                                has_any_scale=base == "numeric")
-                          for column, (declared, base, ignores_case) in zip(names, declarations) if column in columns}
+            properties = {column: declared_schema(columns[column], column in key, *declaration)
+                          for column, declaration in zip(names, declarations) if column in columns}
             tables[schema, name] = Table(oid, schema, name, is_partitioned, identity, key, columns, properties,
                                          publication and publication.row_filter(oid, schema_oid), is_deferrable)
     return tables
+
+
+def declared_schema(column: Type, is_key: bool, declared: str, base: str, ignores_case: bool,
+                    labels: list[str] | None) -> dict:
+    """The JSON Schema of a column, with what SQL needs to compare and group its values as PostgreSQL does."""
+    schema = column_schema(column.schema, declared, scale_of(base), ignores_case, has_any_scale=base == "numeric")
+    details = {"base_type": base if base != declared else None, "labels": labels, "key": is_key}
+    schema["millrace"].update({name: value for name, value in details.items() if value})
+    return schema
 
 
 def scale_of(type_name: str) -> int | None:
