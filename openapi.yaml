@@ -1488,7 +1488,7 @@ paths:
       tags: [sql]
       summary: Run a SQL statement
       description: |
-        Runs one read-only `SELECT` in the dialect of SQLite. Each stream is a table, and the top-level fields of its
+        Runs one read-only `SELECT` in PostgreSQL's syntax. Each stream is a table, and the top-level fields of its
         JSON values are columns. The columns `_key`, `_time`, `_shard`, `_offset`, `_headers` and `_value` hold the rest
         of a record, and conditions on the first four use indexes. The statement sees the records that existed when it
         started. The token also needs `streams:read` for each stream.

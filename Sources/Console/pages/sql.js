@@ -149,7 +149,7 @@ export default async function sqlPage({ query, signal }) {
   return [
     pageHeader({
       title: "SQL",
-      description: "Query streams in the dialect of SQLite. Each stream is a table.",
+      description: "Query streams with PostgreSQL's syntax. Each stream is a table.",
       actions: [button("History", () => showHistory(use)), can("queries:manage") && [QUERY, VIEW].map(saveButton)],
     }),
     h("div", { class: "sql-page" }, element, streams.node, output),

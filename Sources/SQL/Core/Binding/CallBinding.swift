@@ -56,14 +56,29 @@ extension Binder {
         return "interval_ms(\(try intervalLiteral(cast).map { "\($0.text.sqlLiteral)" } ?? value))"
       }
       return duration(milliseconds)
-    case .text where types[operand] == .boolean:
-      return "CASE \(value) WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
     case .text, .paddedText:
-      guard let length = tokens[cast.typeTokens].first(where: { $0.kind == .number }) else { break }
-      return "substr(CAST(\(value) AS TEXT), 1, \(length.text))"
+      guard let length = tokens[cast.typeTokens].first(where: { $0.kind == .number }) else {
+        return isStandard
+          ? source(cast.range, with: [(operand.range, asText(operand))])
+          : "CAST(\(asText(operand)) AS TEXT)"
+      }
+      return "substr(CAST(\(asText(operand)) AS TEXT), 1, \(length.text))"
+    case .number where types[operand] == .money: return "CAST(money_amount(\(operand)) AS \(typeName))"
     default: break
     }
-    return isStandard ? nil : "CAST(\(value) AS \(type == .number ? typeName : "TEXT"))"
+    return isStandard ? nil : "CAST(\(value) AS \(typeName))"
+  }
+
+  /// Returns a value that SQLite converts to the same text as PostgreSQL.
+  func asText(_ value: Expression) -> Fragment {
+    if let scale = types.column(of: value)?.scale, (1...15).contains(scale) {
+      return "CASE WHEN \(value) IS NOT NULL THEN printf('%.\(String(scale))f', \(value)) END"
+    }
+    return switch types[value] {
+    case .boolean: "CASE \(value) WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
+    case .paddedText: "rtrim(\(value))"
+    default: "\(value)"
+    }
   }
 
   // MARK: Calls
@@ -93,6 +108,10 @@ extension Binder {
         throw error("\(call.name)() supports this type only as a plain aggregate.", at: call)
       }
       return try aggregate("\(call.name)_by(\(first), \(try sortKey(first, as: types[first])))", like: call)
+    case "length" where types[first] == .paddedText, "char_length" where types[first] == .paddedText:
+      return "length(\(asText(first)))"
+    case "concat", "concat_ws":
+      return source(call.range, with: arguments.map { ($0.range, types[$0] == .number ? asText($0) : "\($0)") })
     case "greatest", "least":
       guard !arguments.contains(where: { types[$0].needsSortKey }) else {
         throw error("\(call.name)() does not support this type. Use CASE.", at: call)

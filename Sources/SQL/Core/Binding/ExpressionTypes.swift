@@ -57,6 +57,12 @@ final class ExpressionTypes {
     return type
   }
 
+  /// The declared column whose value the expression has unchanged.
+  func column(of value: Expression) -> DeclaredColumn? {
+    guard case .column(let source, let name) = names.origin(of: value) else { return nil }
+    return table(of: source)?.columns.first { $0.name == name }
+  }
+
   /// The type that a cast names.
   func target(of cast: Expression) -> SQLType? {
     SQLType(words: names.tokens[cast.typeTokens].map(\.text.asciiLowercased))

@@ -14,12 +14,16 @@ extension Binder {
       return test(ignoresCase ? "(\(left) REGEXP ('(?i)' || (\(right))))" : "(\(left) REGEXP \(right))")
     case "^": return "pow(\(left), \(right))"
     case "at":
+      // PostgreSQL counts such an offset westwards, and the other functions eastwards.
+      guard literal(right)?.contains(where: \.isLetter) != false else {
+        throw error("Name the zone, as in AT TIME ZONE 'Europe/Berlin'.", at: right)
+      }
       return "\(types[left] == .timestamp ? "from_local" : "to_local")(\(left), \(right))"
     case "||":
       // SQLite would join the text before it computes.
       let operands: [Hole] = [left, right].map { operand in
         let computes = operand.kind == .infix && !["||", "->", "->>"].contains(operand.name)
-        return (operand.range, computes ? "(\(operand))" : "\(operand)")
+        return (operand.range, computes && types[operand] != .boolean ? "(\(operand))" : asText(operand))
       }
       return source(operation.range, with: operands)
     case "+", "-": return try bind(sum: operation)
@@ -54,8 +58,8 @@ extension Binder {
   func bind(comparison: Expression) throws(SQLError) -> Fragment? {
     let operands = comparison.children
     let known = operands.map { types[$0] }.filter { $0 != .unknown }
-    guard comparison.query == nil, let type = known.first(where: \.needsSortKey) ?? known.first
-    else { return nil }
+    let deciding = known.first { $0.needsSortKey || [.timestamp, .timestamptz].contains($0) }
+    guard comparison.query == nil, let type = deciding ?? known.first else { return nil }
     var needsKeys = type.needsSortKey
     switch type {
     case .enumeration, .unordered: needsKeys = comparison.isInequality || comparison.kind == .between
@@ -67,10 +71,18 @@ extension Binder {
     return source(comparison.range, with: converted)
   }
 
-  /// A literal in quotes takes the type of the other operand.
+  /// A literal in quotes takes the type of the other operand, and a date that of a time.
   private func constant(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
-    guard let text = literal(value) else { return "\(value)" }
+    guard let text = literal(value) else {
+      let isWidened = types[value] == .date && [.timestamp, .timestamptz].contains(type)
+      return isWidened ? "cast_time(\(value), 'timestamptz')" : "\(value)"
+    }
     switch type {
+    case .date: return "date(\(value))"
+    case .timestamp, .timestamptz: return "cast_time(\(value), 'timestamptz')"
+    case .enumeration:
+      _ = try sortKey(value, as: type)
+      return "\(value)"
     case .integer, .number:
       guard Array(text.utf8).withUnsafeBytes(JSONNumber.isSpelled) else {
         throw error("\(text.sqlLiteral) is compared with a number, but is not one.", at: value)
@@ -99,7 +111,8 @@ extension Binder {
     } else if literal(array) != nil {
       throw error("Write the array as ARRAY['a', 'b'] or ARRAY[1, 2].", at: array)
     } else {
-      items = ["SELECT value FROM json_each(\(array))"]
+      let test: Fragment = "(\(subject)) \(keyword) (SELECT value FROM json_each(\(array)))"
+      return "CASE WHEN (\(array)) IS NOT NULL THEN \(test) END"
     }
     return "\(subject) \(keyword) (\(items))"
   }
@@ -125,11 +138,9 @@ extension Binder {
   }
 
   private func isSumOfBigints(_ value: Expression) -> Bool {
-    guard let call = names.origin(of: value).expression, call.kind == .call, call.name == "sum",
-      let argument = call.children.first,
-      case .column(let item, let name) = names.origin(of: argument)
+    guard let call = names.origin(of: value).expression, call.kind == .call, call.name == "sum"
     else { return false }
-    return types.table(of: item)?.columns.first { $0.name == name }?.type == "bigint"
+    return call.children.first.flatMap(types.column(of:))?.type == "bigint"
   }
 
   /// An interval that keeps its months and days apart, and the number by which it is multiplied.
