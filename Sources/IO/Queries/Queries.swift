@@ -351,7 +351,7 @@ package final class Queries: Sendable {
     reply: @escaping @Sendable (Result<ViewRows, RowsFailure>) -> Void
   ) {
     let upstream = fresh ? Pipeline(engine: engine).upstream(of: view.drivingInputs) : []
-    guard !upstream.isEmpty else {
+    guard !upstream.allSatisfy(placement.isIdle) else {
       return placement.rows(of: view, request, isFresh: fresh, on: executor, reply: reply)
     }
     let (clock, limit) = (services.clock, services.tuning.readWaitMax)

@@ -139,6 +139,17 @@ package final class QueryPlacement: Sendable {
     slots.withLock { $0[query.incarnation] }?.status.withLock { $0 }
   }
 
+  /// Whether the query is known, without asking anything, to have written the results of all of its input. A cluster
+  /// must ask for the tails, and a view with stages or `refresh` for its rows.
+  func isIdle(_ query: ContinuousQuery) -> Bool {
+    guard !engine.isClustered, !query.hasStagesOrRefresh, !query.spec.isPaused else { return false }
+    let tails = query.spec.inputs.map { engine.stream(of: $0.stream)?.shards.map(\.tail) ?? [] }
+    return slots.withLock { $0[query.incarnation] }?.status.withLock {
+      $0?.revision == query.revision && $0?.state == .running
+        && $0?.planner?.hasPendingOutput == false && $0?.position?.hasReached(tails) == true
+    } ?? false
+  }
+
   /// Replies on any thread with this node's part of a `SummaryCall`. A query that this node does not know is omitted.
   func answer(_ call: SummaryCall, reply: @escaping @Sendable ([UInt64: QuerySummary]) -> Void) {
     let wanted = Set(call.incarnations)

@@ -33,6 +33,8 @@ final class InputWarnings: Sendable {
     reply: @escaping @Sendable ([String]) -> Void
   ) {
     let upstream = upstream(of: view, queries.engine)
+    guard !upstream.sources.isEmpty || upstream.hasPartialSnapshot || upstream.beganOnTrimmedInput
+    else { return reply([]) }
     let subject = "the \(view.kind.rawValue) \"\(view.name)\""
     let finish: @Sendable (Bool) -> Void = { isStopped in
       var warnings: [String] = []
