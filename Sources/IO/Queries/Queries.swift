@@ -366,9 +366,11 @@ package final class Queries: Sendable {
             + "\(DurationText.format(limit)). Check their states and lags."
           return reply(.failure(.unavailable(reason)))
         }
-        guard !failsOnBacklog || !outcome.hasBacklog else {
-          let reason = "A query or view that feeds this view has stopped with unprocessed records."
-          return reply(.failure(.stopped(reason)))
+        guard !failsOnBacklog || !outcome.hasBacklog && !outcome.hasDeletedInput else {
+          let cause =
+            outcome.hasDeletedInput ? "lost its input stream" : "stopped with unprocessed records"
+          return reply(
+            .failure(.stopped("A query or view that feeds this view has \(cause). See /v1/problems.")))
         }
         placement.rows(of: view, request, isFresh: true, on: executor) { result in
           guard case .success(var page) = result else { return reply(result) }

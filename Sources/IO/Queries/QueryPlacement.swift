@@ -144,6 +144,7 @@ package final class QueryPlacement: Sendable {
   func isIdle(_ query: ContinuousQuery) -> Bool {
     guard !engine.isClustered, !query.hasStagesOrRefresh, !query.spec.isPaused else { return false }
     let tails = query.spec.inputs.map { engine.stream(of: $0.stream)?.shards.map(\.tail) ?? [] }
+    guard !tails.contains([]) else { return false }
     return slots.withLock { $0[query.incarnation] }?.status.withLock {
       $0?.revision == query.revision && $0?.state == .running
         && $0?.planner?.hasPendingOutput == false && $0?.position?.hasReached(tails) == true

@@ -446,7 +446,7 @@ package final class QueryRunner {
     let reason = (failure ?? setback)?.redactedMessage ?? ""
     return switch status.state {
     case .failed: .stopped("The view has failed. \(reason)")
-    case .paused: .stopped("The view is paused.")
+    case .paused: .stopped("The view is paused. Continue it with :resume.")
     case .backoff where isShortOfSpace: .unavailable("The view is waiting for space. \(reason)")
     case .backoff where setback?.isTemporary == false: .stopped("The table has stopped. \(reason)")
     case .backoff, .starting, .running: nil

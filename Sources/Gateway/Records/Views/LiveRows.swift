@@ -128,11 +128,11 @@ final class LiveRows: SteppedProducer {
     if filter != nil {
       copy = RowCopy(in: request.loop.gateway.attachments.value { RowCopyBudget() })
     }
-    readPage(of: RowScan(reader, keys: keys, filter: filter, meter: request.metered), fresh: fresh)
+    readPage(of: RowScan(reader, keys: keys, filter: filter, fresh: fresh, meter: request.metered))
   }
 
-  private func readPage(of scan: RowScan, fresh: Bool = false) {
-    scan.read(after: ranges.last?.end, fresh: fresh) { [self] result in
+  private func readPage(of scan: RowScan) {
+    scan.read(after: ranges.last?.end) { [self] result in
       guard !isClosed else { return }
       do throws(Problem) { try add(try result.get(), of: scan) } catch { fail(error) }
     }

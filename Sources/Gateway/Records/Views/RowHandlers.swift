@@ -51,13 +51,14 @@ package enum RowHandlers {
     let after = page.after.map { ByteBuffer(string: $0) }
     let fresh = try query.flag("fresh") ?? (after == nil)
     if let filter {
-      return FilteredPage(request, reader, filter, rowsMax: page.size, bytesMax: pageBytesMax) {
-        step, warnings in
+      return FilteredPage(
+        request, reader, filter, fresh: fresh, rowsMax: page.size, bytesMax: pageBytesMax
+      ) { step, warnings in
         // Only a page with all matching rows describes a copy from which a live read can continue.
         let isComplete = after == nil && step.next == nil
         let cursor = isComplete ? RowChecksum(of: step.found.rows).text : LiveRows.snapshotID
         respond(request, with: step, as: page, cursor: cursor, of: reader, filterWarnings: warnings)
-      }.start(after: after, fresh: fresh)
+      }.start(after: after)
     }
     let selection = RowsRequest.Selection.page(
       after: after, rowsMax: page.size, bytesMax: pageBytesMax)
@@ -109,14 +110,14 @@ package enum RowHandlers {
     let reader = try ViewReader(request)
     func find(_ keys: ArraySlice<ByteBuffer>, fresh: Bool) {
       let scan = RowScan(
-        reader, keys: Array(keys.prefix(1)), filter: filter, meter: request.metered)
-      scan.read(after: nil, fresh: fresh) { result in
+        reader, keys: Array(keys.prefix(1)), filter: filter, fresh: fresh, meter: request.metered)
+      scan.read(after: nil) { result in
         switch result {
         case .failure(let problem): request.fail(problem)
         case .success(let step):
           let (found, warnings) = (step.found, scan.takeWarnings())
           guard let row = found.rows.first else {
-            if keys.count > 1, warnings.isEmpty { return find(keys.dropFirst(), fresh: false) }
+            if keys.count > 1, warnings.isEmpty { return find(keys.dropFirst(), fresh: fresh) }
             return request.fail(
               missingRow(key, of: reader, in: found, isFiltered: filter != nil, warnings))
           }

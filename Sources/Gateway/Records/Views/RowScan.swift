@@ -23,6 +23,8 @@ final class RowScan {
 
   private let reader: ViewReader
   private let filter: RowFilter?
+  /// Applies to every step, because a reset between two steps empties the view.
+  private let fresh: Bool
   private let meter: MeteredExchange?
   /// Nil if the scan reads all keys.
   private var ranges: [RowKeyRange]?
@@ -32,7 +34,11 @@ final class RowScan {
   private var ticketWarnings: [String] = []
 
   /// - Parameter keys: The only keys to read, or nil for all.
-  init(_ reader: ViewReader, keys: [ByteBuffer]?, filter: RowFilter?, meter: MeteredExchange?) {
+  init(
+    _ reader: ViewReader, keys: [ByteBuffer]?, filter: RowFilter?, fresh: Bool,
+    meter: MeteredExchange?
+  ) {
+    self.fresh = fresh
     self.reader = reader
     self.filter = filter
     self.meter = meter
@@ -40,12 +46,12 @@ final class RowScan {
     nextRowsMax = filter == nil ? Self.rowsMax : Self.rowsMin
   }
 
-  func read(after: ByteBuffer?, fresh: Bool, reply: @escaping Reply) {
-    guard let filter else { return readRange(after: after, fresh: fresh, reply: reply) }
+  func read(after: ByteBuffer?, reply: @escaping Reply) {
+    guard let filter else { return readRange(after: after, reply: reply) }
     filter.prepare { [self] problem in
       if let problem { return reply(.failure(problem)) }
       narrow(to: filter.equalities) { [self] in
-        readRange(after: after, fresh: fresh) { [self] result in
+        readRange(after: after) { [self] result in
           switch result {
           case .failure(let problem): reply(.failure(filter.redacting(problem)))
           case .success(let step): apply(filter, to: step, reply: reply)
@@ -74,7 +80,7 @@ final class RowScan {
     }
   }
 
-  private func readRange(after: ByteBuffer?, fresh: Bool, reply: @escaping Reply) {
+  private func readRange(after: ByteBuffer?, reply: @escaping Reply) {
     let remaining = (ranges ?? [.all]).drop { range in
       guard let after, let end = range.end else { return false }
       return !after.precedes(end)

@@ -11,6 +11,8 @@ final class UpstreamWait {
     var hasStoppedQuery = false
     /// Whether such a query has unprocessed records.
     var hasBacklog = false
+    /// Whether a query will never process the records of a stream with its input's name, because that was deleted.
+    var hasDeletedInput = false
     var isTimedOut = false
   }
 
@@ -34,6 +36,9 @@ final class UpstreamWait {
   func start() {
     guard let query = remaining.first else { return reply(outcome) }
     let shards = query.drivingInputs.map { $0.flatMap(queries.engine.stream(of:))?.shards ?? [] }
+    if zip(query.drivingInputs, shards).contains(where: { $0 != nil && $1.isEmpty }) {
+      outcome.hasDeletedInput = true
+    }
     queries.engine.refresh(
       shards.flatMap { $0 }, on: executor,
       then: executor.confine { [self] error in

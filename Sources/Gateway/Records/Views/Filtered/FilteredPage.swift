@@ -27,24 +27,24 @@ final class FilteredPage {
   private var isClosed = false
 
   init(
-    _ request: Request, _ reader: ViewReader, _ filter: RowFilter, rowsMax: Int, bytesMax: Int,
-    reply: @escaping Reply
+    _ request: Request, _ reader: ViewReader, _ filter: RowFilter, fresh: Bool, rowsMax: Int,
+    bytesMax: Int, reply: @escaping Reply
   ) {
     self.request = request
-    scan = RowScan(reader, keys: nil, filter: filter, meter: request.metered)
+    scan = RowScan(reader, keys: nil, filter: filter, fresh: fresh, meter: request.metered)
     isPinned = filter.isPinned
     self.rowsMax = rowsMax
     self.bytesMax = bytesMax
     self.reply = reply
   }
 
-  func start(after: ByteBuffer?, fresh: Bool) {
+  func start(after: ByteBuffer?) {
     request.exchange.onClose = { [self] in close() }
-    read(after: after, fresh: fresh)
+    read(after: after)
   }
 
-  private func read(after: ByteBuffer?, fresh: Bool) {
-    scan.read(after: after, fresh: fresh) { [self] result in
+  private func read(after: ByteBuffer?) {
+    scan.read(after: after) { [self] result in
       guard !isClosed else { return }
       switch result {
       case .failure(let problem): fail(problem)
@@ -65,7 +65,7 @@ final class FilteredPage {
     guard let next = step.next else { return finish(step.found, next: nil) }
     if request.loop.isDraining { return fail(.stopping) }
     guard request.loop.gateway.clock.monotonic - request.arrivalTime > Self.timeMax else {
-      return read(after: next, fresh: false)
+      return read(after: next)
     }
     // A page token holds text, which the end of a range is not.
     let isText = String(validating: next.readableBytesView, as: UTF8.self) != nil
