@@ -370,7 +370,8 @@ package final class Queries: Sendable {
           let cause =
             outcome.hasDeletedInput ? "lost its input stream" : "stopped with unprocessed records"
           return reply(
-            .failure(.stopped("A query or view that feeds this view has \(cause). See /v1/problems.")))
+            .failure(
+              .stopped("A query or view that feeds this view has \(cause). See /v1/problems.")))
         }
         placement.rows(of: view, request, isFresh: true, on: executor) { result in
           guard case .success(var page) = result else { return reply(result) }

@@ -52,8 +52,8 @@ package enum RowsFailure: Error, Sendable, Equatable {
 
   static func failing(rows count: Int) -> RowsFailure {
     .stopped(
-      "The view's statement raises an error for \(count) \(count == 1 ? "row" : "rows") of its "
-        + "tables. Its status names the cause. It recovers once the rows are corrected or deleted.")
+      "The view's statement raises an error for \(count) \(count == 1 ? "row" : "rows"). "
+        + "Its status names the cause. It recovers once the rows are corrected or deleted.")
   }
 
   /// One or more complete sentences.

@@ -84,7 +84,8 @@ package final class CompiledStatement {
       throw text.error("Only SELECT statements are allowed.", at: 0)
     }
     if let token = text.unparsedToken {
-      throw text.error("The statement is nested too deeply, or uses an unknown form here.", at: token)
+      throw text.error(
+        "The statement is nested too deeply, or uses an unknown form here.", at: token)
     }
     try text.checkLiteralArguments()
     resultColumns = ResultColumn.all(of: handle).map {
@@ -169,7 +170,8 @@ package final class CompiledStatement {
   func checkQuotedNames() throws(SQLError) {
     guard !likelyStrings.isEmpty else { return }
     let fields = takeObservations(keeping: true).fields
-    for index in text.outline.likelyStrings where fields[text.tokens[index].text]?.occurred == false {
+    for index in text.outline.likelyStrings where fields[text.tokens[index].text]?.occurred == false
+    {
       let name = text.tokens[index].text
       throw text.error(
         "Double quotes name a field, and no record has this one. For text, write '\(name)'.",

@@ -43,7 +43,9 @@ private struct Tokenizer {
   let bytes: [UInt8]
   var position = 0
 
-  private static let longSymbols = ["->>", "->", "<=", ">=", "<>", "!=", "==", "||", "<<", ">>", "::"]
+  private static let longSymbols = [
+    "->>", "->", "<=", ">=", "<>", "!=", "==", "||", "<<", ">>", "::",
+  ]
 
   mutating func next(after previous: String?) -> SQLToken? {
     guard skipSpaceAndComments() else {

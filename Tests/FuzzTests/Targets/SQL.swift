@@ -79,7 +79,9 @@ private func checkedHeight(of query: Query, within parent: ClosedRange<Int>) -> 
 /// Every stream exists and is empty. The stream `t` has declared columns, which enable more rewriting rules.
 private final class EmptyStreams: StatementHost {
   func open(stream: String) -> DeclaredTable {
-    let columns = [DeclaredColumn(name: "a", scale: 2), DeclaredColumn(name: "b", ignoresCase: true)]
+    let columns = [
+      DeclaredColumn(name: "a", scale: 2), DeclaredColumn(name: "b", ignoresCase: true),
+    ]
     return DeclaredTable(name: stream, columns: stream == "t" ? columns : [])
   }
 

@@ -24,13 +24,16 @@ extension Binder {
     if cast.token == cast.range.lowerBound, cast.range.upperBound > cast.children[0].token {
       text += " " + tokens[cast.range.upperBound].syntax
     }
-    guard let interval = Interval(text) else { throw error(Interval.explainInvalid(text), at: cast) }
+    guard let interval = Interval(text) else {
+      throw error(Interval.explainInvalid(text), at: cast)
+    }
     return (text, interval)
   }
 
   func bind(cast: Expression) throws(SQLError) -> Fragment? {
     let (operand, typeName) = (cast.children[0], text.source(of: cast.typeTokens))
-    let isStandard = tokens[cast.range.lowerBound].syntax == "cast"
+    let isStandard =
+      tokens[cast.range.lowerBound].syntax == "cast"
       && cast.range.lowerBound < operand.range.lowerBound
     if cast.name == "blob" { return isStandard ? nil : "CAST(\(operand) AS BLOB)" }
     guard let type = types.target(of: cast), type != .money,
@@ -38,24 +41,31 @@ extension Binder {
     else {
       throw error(
         "The type \(typeName.prefix(40)) is not supported. Use text, integer, numeric, double "
-          + "precision, boolean, date, time, timestamp, timestamptz, interval, uuid or json.", at: cast)
+          + "precision, boolean, date, time, timestamp, timestamptz, interval, uuid or json.",
+        at: cast)
     }
     var value: Fragment = "\(operand)"
-    if tokens[cast.range.lowerBound].syntax == "try_cast", cast.range.lowerBound < operand.range.lowerBound {
+    if tokens[cast.range.lowerBound].syntax == "try_cast",
+      cast.range.lowerBound < operand.range.lowerBound
+    {
       value = "castable(\(operand), '\(String(describing: type))')"
     }
     switch type {
     case .integer: return "CAST(cast_integer(\(value)) AS INTEGER)"
     case .boolean: return "cast_boolean(\(value))"
     case .date: return "date(\(value))"
-    case .time, .timestamp, .timestamptz: return "cast_time(\(value), '\(String(describing: type))')"
+    case .time, .timestamp, .timestamptz:
+      return "cast_time(\(value), '\(String(describing: type))')"
     case .json: return "json(\(value))"
     case .uuid: return "lower(\(value))"
     case .interval:
-      guard let milliseconds = try intervalLiteral(cast)?.value.fixedMilliseconds else {
-        return "interval_ms(\(try intervalLiteral(cast).map { "\($0.text.sqlLiteral)" } ?? value))"
+      guard let (text, interval) = try intervalLiteral(cast) else { return "interval_ms(\(value))" }
+      guard interval.months == 0 else {
+        throw error(
+          "Months have no fixed length, so this interval can only be compared, or added directly to "
+            + "a time.", at: cast)
       }
-      return duration(milliseconds)
+      return interval.fixedMilliseconds.map(duration) ?? "interval_ms(\(text.sqlLiteral))"
     case .text, .paddedText:
       guard let length = tokens[cast.typeTokens].first(where: { $0.kind == .number }) else {
         return isStandard
@@ -63,7 +73,8 @@ extension Binder {
           : "CAST(\(asText(operand)) AS TEXT)"
       }
       return "substr(CAST(\(asText(operand)) AS TEXT), 1, \(length.text))"
-    case .number where types[operand] == .money: return "CAST(money_amount(\(operand)) AS \(typeName))"
+    case .number where types[operand] == .money:
+      return "CAST(money_amount(\(operand)) AS \(typeName))"
     default: break
     }
     return isStandard ? nil : "CAST(\(value) AS \(typeName))"
@@ -92,7 +103,9 @@ extension Binder {
     switch call.name {
     case "extract": return try part(tokens[call.token + 2].text.sqlLiteral, of: first)
     case "date_part" where arguments.count == 2:
-      return try literal(first).map { field throws(SQLError) in try part(field.sqlLiteral, of: arguments[1]) }
+      return try literal(first).map { field throws(SQLError) in
+        try part(field.sqlLiteral, of: arguments[1])
+      }
     case "position" where arguments.count == 2: return "instr(\(arguments[1]), \(first))"
     case "substring" where separator == "from" || separator == "for":
       guard arguments.count == 1 || literal(arguments[1]) == nil else {
@@ -107,11 +120,14 @@ extension Binder {
       guard arguments.count == 1, call.window == nil else {
         throw error("\(call.name)() supports this type only as a plain aggregate.", at: call)
       }
-      return try aggregate("\(call.name)_by(\(first), \(try sortKey(first, as: types[first])))", like: call)
-    case "length" where types[first] == .paddedText, "char_length" where types[first] == .paddedText:
+      return try aggregate(
+        "\(call.name)_by(\(first), \(try sortKey(first, as: types[first])))", like: call)
+    case "length" where types[first] == .paddedText,
+      "char_length" where types[first] == .paddedText:
       return "length(\(asText(first)))"
     case "concat", "concat_ws":
-      return source(call.range, with: arguments.map { ($0.range, types[$0] == .number ? asText($0) : "\($0)") })
+      return source(
+        call.range, with: arguments.map { ($0.range, types[$0] == .number ? asText($0) : "\($0)") })
     case "greatest", "least":
       guard !arguments.contains(where: { types[$0].needsSortKey }) else {
         throw error("\(call.name)() does not support this type. Use CASE.", at: call)
@@ -138,7 +154,9 @@ extension Binder {
 
   private func part(_ field: String, of value: Expression) throws(SQLError) -> Fragment {
     let inner = value.withoutParentheses
-    if inner.kind == .cast, types.target(of: inner) == .interval, let (text, _) = try intervalLiteral(inner) {
+    if inner.kind == .cast, types.target(of: inner) == .interval,
+      let (text, _) = try intervalLiteral(inner)
+    {
       return "interval_part(\(field), \(text.sqlLiteral))"
     }
     if inner.kind == .infix, inner.name == "-", !types[inner.children[1]].isInterval,
@@ -152,7 +170,9 @@ extension Binder {
   }
 
   /// Adds the `FILTER` of `call` to an aggregate that replaces it.
-  private func aggregate(_ replacement: Fragment, like call: Expression) throws(SQLError) -> Fragment {
+  private func aggregate(_ replacement: Fragment, like call: Expression) throws(SQLError)
+    -> Fragment
+  {
     guard call.window == nil else {
       throw error("\(call.name)() cannot be a window function in this form.", at: call)
     }
@@ -163,12 +183,16 @@ extension Binder {
     let (arguments, order) = (call.children, call.order)
     if call.name == "percentile_cont", arguments.count == 1, order.count == 1 {
       let fraction: Fragment = order[0].isDescending ? "1 - (\(arguments[0]))" : "\(arguments[0])"
-      return try aggregate("percentile_at(\(milliseconds(order[0].expression)), \(fraction))", like: call)
+      return try aggregate(
+        "percentile_at(\(milliseconds(order[0].expression)), \(fraction))", like: call)
     }
-    guard let isText = Self.listAggregates[call.name], (1...(isText ? 2 : 1)).contains(arguments.count)
+    guard let isText = Self.listAggregates[call.name],
+      (1...(isText ? 2 : 1)).contains(arguments.count)
     else {
       guard order.isEmpty else {
-        throw error("\(call.name)() cannot sort its input. Sort the rows in a subquery.", at: call)
+        throw error(
+          "\(call.name)() is unknown or cannot sort its input. Only string_agg, array_agg, json_agg "
+            + "and percentile_cont can.", at: call)
       }
       return nil
     }
@@ -184,7 +208,8 @@ extension Binder {
       let letter = term.isDescending ? "d" : "a"
       flags += hasNullsFirst ? letter.uppercased() : letter
     }
-    let separator: Fragment = !isText ? "NULL" : arguments.count == 2 ? "coalesce(\(arguments[1]), '')" : "','"
+    let separator: Fragment =
+      !isText ? "NULL" : arguments.count == 2 ? "coalesce(\(arguments[1]), '')" : "','"
     let list: [Fragment] = ["\(arguments[0])", separator, "\(flags.sqlLiteral)"] + keys
     return try aggregate("sorted_agg(\(list))", like: call)
   }

@@ -44,7 +44,9 @@ final class ExpressionTypes {
     names = NameResolver(text.tokens, hasColumn: tables.hasColumn)
   }
 
-  func table(of source: Source) -> DeclaredTable? { names.stream(of: source).flatMap { tables[$0] } }
+  func table(of source: Source) -> DeclaredTable? {
+    names.stream(of: source).flatMap { tables[$0] }
+  }
 
   subscript(value: Expression) -> SQLType {
     if let type = known[ObjectIdentifier(value)] { return type }

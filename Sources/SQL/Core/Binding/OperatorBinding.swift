@@ -10,8 +10,17 @@ extension Binder {
     switch operation.name {
     case "like", "ilike": return test("text_\(operation.name)(\(operation.children))")
     case "~":
-      let ignoresCase = tokens[operation.token + 1].syntax == "*"
-      return test(ignoresCase ? "(\(left) REGEXP ('(?i)' || (\(right))))" : "(\(left) REGEXP \(right))")
+      guard tokens[operation.token + 1].syntax != "~" else {
+        throw error("Write LIKE or ILIKE instead of ~~.", at: operation)
+      }
+      guard tokens[operation.token + 1].syntax == "*" else {
+        return test("(\(left) REGEXP \(right))")
+      }
+      // The flag covers only ASCII letters, and lowercase would turn \D into \d.
+      let folded = literal(right)?.map { $0.isASCII ? String($0) : $0.lowercased() }.joined()
+      let pattern: Fragment =
+        folded.map { "\(("(?i)" + $0).sqlLiteral)" } ?? "('(?i)' || (\(right)))"
+      return test("(unicode_lower(\(left)) REGEXP \(pattern))")
     case "^": return "pow(\(left), \(right))"
     case "at":
       // PostgreSQL counts such an offset westwards, and the other functions eastwards.
@@ -23,7 +32,9 @@ extension Binder {
       // SQLite would join the text before it computes.
       let operands: [Hole] = [left, right].map { operand in
         let computes = operand.kind == .infix && !["||", "->", "->>"].contains(operand.name)
-        return (operand.range, computes && types[operand] != .boolean ? "(\(operand))" : asText(operand))
+        return (
+          operand.range, computes && types[operand] != .boolean ? "(\(operand))" : asText(operand)
+        )
       }
       return source(operation.range, with: operands)
     case "+", "-": return try bind(sum: operation)
@@ -44,8 +55,11 @@ extension Binder {
         let all = labels.prefix(20).map(\.sqlLiteral).joined(separator: ", ")
         throw error("\(label.sqlLiteral) is not a value of the enum, which has \(all).", at: value)
       }
-      return "enum_position(\(value), \(JSONValue.array(labels.map(JSONValue.string)).text().sqlLiteral))"
-    case .time, .interval: return types[value] == .duration ? "\(value)" : "interval_ms(\(value))"
+      return
+        "enum_position(\(value), \(JSONValue.array(labels.map(JSONValue.string)).text().sqlLiteral))"
+    case .time, .interval:
+      return types[value] == .duration
+        ? try constant(value, as: .duration) : "interval_ms(\(value))"
     case .money: return "money_amount(\(value))"
     case .paddedText: return "rtrim(\(value))"
     case .unordered(let name):
@@ -62,7 +76,8 @@ extension Binder {
     guard comparison.query == nil, let type = deciding ?? known.first else { return nil }
     var needsKeys = type.needsSortKey
     switch type {
-    case .enumeration, .unordered: needsKeys = comparison.isInequality || comparison.kind == .between
+    case .enumeration, .unordered:
+      needsKeys = comparison.isInequality || comparison.kind == .between
     default: break
     }
     let converted = try operands.map { operand throws(SQLError) -> Hole in
@@ -74,7 +89,15 @@ extension Binder {
   /// A literal in quotes takes the type of the other operand, and a date that of a time.
   private func constant(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
     guard let text = literal(value) else {
-      let isWidened = types[value] == .date && [.timestamp, .timestamptz].contains(type)
+      let inner = value.withoutParentheses
+      if inner.kind == .cast, types.target(of: inner) == .interval,
+        let (text, interval) = try intervalLiteral(inner), interval.months != 0
+      {
+        return "interval_ms(\(text.sqlLiteral))"
+      }
+      let isWidened =
+        [.date, .timestamp, .timestamptz].contains(types[value]) && types[value] != type
+        && [.timestamp, .timestamptz].contains(type)
       return isWidened ? "cast_time(\(value), 'timestamptz')" : "\(value)"
     }
     switch type {
@@ -107,7 +130,9 @@ extension Binder {
     }
     let items: [Fragment]
     if array.kind == .array {
-      items = try array.children.map { item throws(SQLError) in try constant(item, as: types[subject]) }
+      items = try array.children.map { item throws(SQLError) in
+        try constant(item, as: types[subject])
+      }
     } else if literal(array) != nil {
       throw error("Write the array as ARRAY['a', 'b'] or ARRAY[1, 2].", at: array)
     } else {
@@ -126,15 +151,11 @@ extension Binder {
 
   private func bind(product: Expression) throws(SQLError) -> Fragment {
     let (left, right) = (product.children[0], product.children[1])
-    var divisor = milliseconds(right)
-    let token = tokens[right.withoutParentheses.token]
-    if product.name != "*", token.kind != .number || Double(token.text) == 0 {
-      divisor = "nonzero(\(divisor))"
-    }
     // The sum of a bigint column is a numeric, whose quotient has a fraction.
     let dividend: Fragment =
       product.name == "/" && isSumOfBigints(left) ? "CAST(\(left) AS NUMERIC)" : milliseconds(left)
-    return source(product.range, with: [(left.range, dividend), (right.range, divisor)])
+    return source(
+      product.range, with: [(left.range, dividend), (right.range, milliseconds(right))])
   }
 
   private func isSumOfBigints(_ value: Expression) -> Bool {
@@ -174,6 +195,9 @@ extension Binder {
       return "(\(milliseconds(time)) \(sum.name) \(milliseconds(span)))"
     }
     if sum.name == "+", types[time].isInterval { swap(&time, &span) }
+    if sum.name == "-", types[time] == .date, types[span] == .date {
+      return "(date(\(time)) - date(\(span)))"
+    }
     if types[time] == .date, types.isWhole(span) {
       return "date(add_interval(\(time), '1 day', \(sum.name)(\(span))))"
     }

@@ -96,10 +96,13 @@ extension Binder {
     let terms = select.groupTerms.map { names.expression(ofTerm: $0).withoutParentheses }
     for item in select.sources where !terms.isEmpty {
       let grouped = terms.filter { names.source(of: $0) === item }.map { tokens[$0.token].text }
-      guard !grouped.isEmpty, let key = types.table(of: item)?.columns.filter(\.isKey), !key.isEmpty,
+      guard !grouped.isEmpty, let key = types.table(of: item)?.columns.filter(\.isKey),
+        !key.isEmpty,
         key.allSatisfy({ grouped.contains($0.name) })
       else { continue }
-      var pending = select.outputs.filter { names.expression(ofTerm: $0) === $0 || $0.clause != .orderBy }
+      var pending = select.outputs.filter {
+        names.expression(ofTerm: $0) === $0 || $0.clause != .orderBy
+      }
       while let value = pending.popLast() {
         guard !value.isAggregate, !terms.contains(where: { $0 === value }) else { continue }
         pending += value.parts
@@ -141,7 +144,8 @@ extension Binder {
   /// Adds the term's direction to `key`. `NULL` is greater than every value.
   private func sorting(_ key: Fragment, by term: OrderTerm, _ value: Expression) -> Fragment {
     let last = term.expression.range.upperBound
-    var parts = key.parts + [.source(tokens[last].range.upperBound..<tokens[term.end].range.upperBound)]
+    var parts =
+      key.parts + [.source(tokens[last].range.upperBound..<tokens[term.end].range.upperBound)]
     if term.end - last < 2, mayBeNull(value) {
       parts.append(.text(term.isDescending ? " NULLS FIRST" : " NULLS LAST"))
     }
@@ -160,16 +164,26 @@ extension Binder {
 
   /// Numbers the rows of each combination of the terms, and keeps the first.
   private func bind(distinctOn select: Select) throws(SQLError) -> Fragment {
-    let values = select.results.compactMap(\.expression)
-    guard select.query.selects.count == 1, values.count == select.results.count else {
-      throw error(
-        "DISTINCT ON cannot be combined with * or UNION. Name the columns, or use a subquery.",
-        at: select.distinctTerms[0])
+    var columns: [(name: String, value: Fragment)] = []
+    for result in select.results {
+      if let value = result.expression {
+        columns.append((name(of: result, value), "\(value)"))
+        continue
+      }
+      let declared = select.sources.count == 1 ? types.table(of: select.sources[0])?.columns : nil
+      guard let declared, !declared.isEmpty else {
+        throw error(
+          "DISTINCT ON needs to know the columns of *. Name them.", at: select.distinctTerms[0])
+      }
+      columns += declared.map { ($0.name, "\($0.name.sqlQuoted)") }
+    }
+    guard select.query.selects.count == 1 else {
+      throw error("In a UNION, put DISTINCT ON in a subquery.", at: select.distinctTerms[0])
     }
     findDependentColumns(of: select)
-    var inner: [Fragment] = values.indices.map { "\(values[$0]) AS _result\(String($0))" }
-    let outer: [Fragment] = zip(select.results, values).enumerated().map { index, result in
-      "_result\(String(index)) AS \(name(of: result.0, result.1).sqlQuoted)"
+    var inner: [Fragment] = columns.indices.map { "\(columns[$0].value) AS _result\(String($0))" }
+    let outer: [Fragment] = columns.indices.map {
+      "_result\(String($0)) AS \(columns[$0].name.sqlQuoted)"
     }
     var (ranking, order) = ([Fragment](), [Fragment]())
     for (index, term) in select.order.enumerated() {

@@ -56,7 +56,8 @@ enum SQLType: Equatable {
     if name.hasSuffix("[]") || Self.unorderedNames.contains(name) || name == "time with time zone" {
       self = .unordered(name: name)
     } else {
-      self = column.labels.isEmpty ? Self(words: words) ?? .unknown : .enumeration(labels: column.labels)
+      self =
+        column.labels.isEmpty ? Self(words: words) ?? .unknown : .enumeration(labels: column.labels)
     }
   }
 

@@ -39,7 +39,9 @@ package final class StatementEvaluator: StepEvaluator {
 
   package func stageRows() -> [Int] { [] }
 
-  package func failedRows() throws(SQLError) -> Int { try (evaluator as? TableView)?.failedRows() ?? 0 }
+  package func failedRows() throws(SQLError) -> Int {
+    try (evaluator as? TableView)?.failedRows() ?? 0
+  }
 
   /// Returns how many rows the stored tables have gained since the last call.
   func takeAddedInputRows() -> Int {

@@ -30,7 +30,8 @@ enum AggregateFunctions {
     SQLFunction("percentile", 2, finalize: { FunctionCall.run($0, 0, nil, Percentile.finalize) }) {
       FunctionCall.run($0, $1, $2, Percentile.step)
     },
-    SQLFunction("percentile_at", 2, finalize: { FunctionCall.run($0, 0, nil, Percentile.finalize) }) {
+    SQLFunction("percentile_at", 2, finalize: { FunctionCall.run($0, 0, nil, Percentile.finalize) })
+    {
       FunctionCall.run($0, $1, $2) { call throws(SQLError) in try Percentile.add(call, whole: 1) }
     },
     SQLFunction("sorted_agg", -1, finalize: { FunctionCall.run($0, 0, nil, SortedList.finalize) }) {

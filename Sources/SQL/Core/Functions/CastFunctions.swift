@@ -7,7 +7,6 @@ enum CastFunctions {
     SQLFunction("cast_integer", 1) { FunctionCall.run($0, $1, $2, CastFunctions.integer) },
     SQLFunction("cast_boolean", 1) { FunctionCall.run($0, $1, $2, CastFunctions.boolean) },
     SQLFunction("castable", 2) { FunctionCall.run($0, $1, $2, CastFunctions.castable) },
-    SQLFunction("nonzero", 1) { FunctionCall.run($0, $1, $2, CastFunctions.nonzero) },
     SQLFunction("enum_position", 2) { FunctionCall.run($0, $1, $2, CastFunctions.position) },
     SQLFunction("money_amount", 1) { FunctionCall.run($0, $1, $2, CastFunctions.amount) },
     SQLFunction("greatest", -1) {
@@ -28,7 +27,8 @@ enum CastFunctions {
     })
 
   private static func trimmed(_ text: RawBytes) -> String {
-    String(decoding: text.drop { $0 <= 0x20 }.reversed().drop { $0 <= 0x20 }.reversed(), as: UTF8.self)
+    String(
+      decoding: text.drop { $0 <= 0x20 }.reversed().drop { $0 <= 0x20 }.reversed(), as: UTF8.self)
   }
 
   /// A half is rounded away from zero, as for a `numeric`.
@@ -79,13 +79,6 @@ enum CastFunctions {
     if fits { call.finishWithFirstArgument() }
   }
 
-  private static func nonzero(_ call: FunctionCall) throws(SQLError) {
-    try call.connection.requireNumber(call.arguments[0])
-    guard sqlite3_value_type(call.arguments[0]) != SQLITE_NULL else { return }
-    guard sqlite3_value_double(call.arguments[0]) == 0 else { return call.finishWithFirstArgument() }
-    try call.connection.reject("Division by zero. For NULL instead, divide by nullif(x, 0).")
-  }
-
   /// Takes a label and the JSON array of all labels.
   private static func position(_ call: FunctionCall) throws(SQLError) {
     if case .null = call[0] { return }
@@ -117,7 +110,8 @@ enum CastFunctions {
     for index in 0..<call.count where sqlite3_value_type(call.arguments[index]) != SQLITE_NULL {
       let (value, other) = (call[index], call[best ?? index])
       if (value.number == nil) != (other.number == nil) {
-        try call.reject("greatest() or least() received both numbers and text. Use CAST.", at: index)
+        try call.reject(
+          "greatest() or least() received both numbers and text. Use CAST.", at: index)
       }
       if best == nil || (isHighest ? other.precedes(value) : value.precedes(other)) { best = index }
     }

@@ -51,7 +51,9 @@ struct SortedList: BitwiseCopyable {
     }
     for (position, row) in rows.enumerated() {
       let value = SQLValue(values[row])
-      if flags[0] == UInt8(ascii: "u"), position > 0, value.equals(SQLValue(values[rows[position - 1]])) {
+      if flags[0] == UInt8(ascii: "u"), position > 0,
+        value.equals(SQLValue(values[rows[position - 1]]))
+      {
         continue
       }
       if isText {

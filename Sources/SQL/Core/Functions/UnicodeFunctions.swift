@@ -42,7 +42,8 @@ enum UnicodeFunctions {
   private static func write(_ text: RawBytes, isUpper: Bool, into buffer: inout ByteBuffer) {
     guard text.allSatisfy({ $0 < 0x80 }) else {
       for scalar in text.string.unicodeScalars {
-        let mapped = isUpper ? scalar.properties.uppercaseMapping : scalar.properties.lowercaseMapping
+        let mapped =
+          isUpper ? scalar.properties.uppercaseMapping : scalar.properties.lowercaseMapping
         buffer.writeString(mapped.unicodeScalars.count == 1 ? mapped : String(scalar))
       }
       return
@@ -80,7 +81,9 @@ enum UnicodeFunctions {
         ends.pattern = buffer.writerIndex
         write(escape, isUpper: false, into: &buffer)
       }
-      (text, pattern) = (all.part(from: 0, to: ends.text), all.part(from: ends.text, to: ends.pattern))
+      (text, pattern) = (
+        all.part(from: 0, to: ends.text), all.part(from: ends.text, to: ends.pattern)
+      )
       escape = all.part(from: ends.pattern, to: all.count)
     }
     let marker = call.connection.isTicket ? UInt8(ascii: TicketFunctions.marker) : nil
@@ -96,7 +99,9 @@ enum UnicodeFunctions {
 
   /// After a mismatch, only the last `%` takes more text, so the time is at most the product of the lengths.
   /// - Parameter marker: A further escape character.
-  private static func matches(_ text: RawBytes, _ pattern: RawBytes, escape: RawBytes, marker: UInt8?)
+  private static func matches(
+    _ text: RawBytes, _ pattern: RawBytes, escape: RawBytes, marker: UInt8?
+  )
     throws(SQLError) -> Bool
   {
     var (read, next) = (0, 0)
@@ -151,7 +156,9 @@ enum UnicodeFunctions {
 
   private static func slice(_ call: FunctionCall) throws(SQLError) {
     let (start, length) = (number(call, 1) - 1, call.count == 3 ? number(call, 2) : nil)
-    guard length ?? 0 >= 0 else { return try call.reject("The length of a substring is negative.", at: 2) }
+    guard length ?? 0 >= 0 else {
+      return try call.reject("The length of a substring is negative.", at: 2)
+    }
     finishPart(call) { count in (start, length.map { start + $0 } ?? count) }
   }
 

@@ -31,8 +31,15 @@ extension StatementRewriter {
       if operation.name == "/", let decimal = [left, right].first(where: isDecimal) {
         edits.wrap(decimal.range, "CAST(", "AS REAL)")
       }
+      guard connection.isExact, operation.name != "*", Double(right.name) ?? 0 == 0 else { break }
+      edits.replace(operation.token, with: ",")
+      edits.wrap(
+        operation.range, RewriteFunctions.divide + "(", ", \(operation.name == "%" ? "1" : "0"))",
+        isInnermost: true)
     case "||":
-      if kinds[left] == .predicate, kinds[right] == .predicate { noteMistake(Self.orNote, at: operation) }
+      if kinds[left] == .predicate, kinds[right] == .predicate {
+        noteMistake(Self.orNote, at: operation)
+      }
       guard [left, right].allSatisfy({ kinds[$0] == .unknown || isJSONLiteral($0) }) else { break }
       for operand in [left, right] { expect(.joined, of: names.origin(of: operand)) }
     case "and", "or":
@@ -184,7 +191,7 @@ extension StatementRewriter {
     if inner.kind == .cast { return ["decimal", "number", "numeric"].contains(inner.name) }
     let keepsType =
       inner.kind == .call
-      ? ["abs", "coalesce", "max", "min", "nonzero", "nullif", "sum"].contains(inner.name)
+      ? ["abs", "coalesce", "max", "min", "nullif", "sum"].contains(inner.name)
       : [.infix, .prefix].contains(inner.kind) && ["+", "-", "*"].contains(inner.name)
     if keepsType { return inner.children.contains(where: isDecimal) }
     return inner.kind == .column && names.origin(of: inner).expression?.kind == .cast

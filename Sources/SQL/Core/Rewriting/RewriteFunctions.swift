@@ -22,6 +22,7 @@ enum RewriteFunctions {
   static let epochTime = FunctionCatalog.internalName("epoch_time")
   static let term = FunctionCatalog.internalName("term")
   static let difference = FunctionCatalog.internalName("difference")
+  static let divide = FunctionCatalog.internalName("divide")
   static let scaled = FunctionCatalog.internalName("scaled")
   static let rounded = FunctionCatalog.internalName("round")
   static let observed = FunctionCatalog.internalName("observed")
@@ -51,6 +52,7 @@ enum RewriteFunctions {
     SQLFunction(epochTime, 1) { FunctionCall.run($0, $1, $2, RewriteFunctions.scaleEpochTime) },
     SQLFunction(term, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.convertTerm) },
     SQLFunction(difference, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.subtract) },
+    SQLFunction(divide, 3) { FunctionCall.run($0, $1, $2, RewriteFunctions.computeQuotient) },
     SQLFunction(scaled, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.scale) },
     SQLFunction(rounded, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.round) },
     SQLFunction(observed, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.observe) },
@@ -185,6 +187,29 @@ enum RewriteFunctions {
     }
     for argument in call.arguments { try call.connection.requireNumber(argument) }
     try call.finish(bySQLite: "SELECT ?1 - ?2")
+  }
+
+  /// SQLite's `/`, or its `%` if the third argument is 1, except that a division by zero is an error.
+  private static func computeQuotient(_ call: FunctionCall) throws(SQLError) {
+    let (left, right) = (call.arguments[0], call.arguments[1])
+    let types = (sqlite3_value_numeric_type(left), sqlite3_value_numeric_type(right))
+    guard types.0 != SQLITE_NULL, types.1 != SQLITE_NULL else { return }
+    guard sqlite3_value_double(right) != 0 else {
+      return try call.connection.reject(
+        "Division by zero. For NULL instead, divide by nullif(x, 0).")
+    }
+    if sqlite3_value_int(call.arguments[2]) != 0 {
+      let (rest, overflow) = sqlite3_value_int64(left).remainderReportingOverflow(
+        dividingBy: sqlite3_value_int64(right))
+      return call.finish(.integer(overflow ? 0 : rest))
+    }
+    if types == (SQLITE_INTEGER, SQLITE_INTEGER),
+      case (let quotient, false) = sqlite3_value_int64(left).dividedReportingOverflow(
+        by: sqlite3_value_int64(right))
+    {
+      return call.finish(.integer(quotient))
+    }
+    call.finish(.real(sqlite3_value_double(left) / sqlite3_value_double(right)))
   }
 
   /// Rounds to the scale of a `DECIMAL`. An integer stays exact.

@@ -83,7 +83,8 @@ final class SQLConnection {
     _ = value.writeJSON(into: &shown)
     if case .null = value { throw SQLError(.failed, message) }
     let text = String(buffer: shown.getSlice(at: 0, length: 80) ?? shown)
-    throw SQLError(.failed, "\(message) The value is \(text)\(shown.readableBytes > 80 ? "…" : ".")")
+    throw SQLError(
+      .failed, "\(message) The value is \(text)\(shown.readableBytes > 80 ? "…" : ".")")
   }
 
   /// Returns 1 to stop the statement.

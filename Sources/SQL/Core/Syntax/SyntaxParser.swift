@@ -40,7 +40,9 @@ final class SyntaxParser {
   var height = 0
   private(set) var queries: [Query] = []
 
-  init(_ tokens: [SQLToken], isUnbound: Bool) { (self.tokens, self.isUnbound) = (tokens, isUnbound) }
+  init(_ tokens: [SQLToken], isUnbound: Bool) {
+    (self.tokens, self.isUnbound) = (tokens, isUnbound)
+  }
 
   var isAtEnd: Bool { tokens[position...].allSatisfy { $0.syntax == ";" } }
   var startsQuery: Bool { position < tokens.count && tokens[position].startsQuery }
@@ -114,7 +116,9 @@ final class SyntaxParser {
     try offset()
     if skip("limit") {
       if !skip("all") { count = try expression(in: select) }
-      if query.offset == nil, skip(",") { (query.offset, count) = (count, try expression(in: select)) }
+      if query.offset == nil, skip(",") {
+        (query.offset, count) = (count, try expression(in: select))
+      }
     } else if skip("fetch") {
       if !skip("first") { try expect("next") }
       if !["row", "rows"].contains(peek()) { count = try expression(in: select) }

@@ -52,7 +52,7 @@ package final class ValueKinds {
   /// The functions that return their first argument from some row.
   private static let pickingFunctions = StatementOutline.words(
     """
-    castable first first_value last last_value likelihood likely max_by min_by nonzero nth_value \
+    castable first first_value last last_value likelihood likely max_by min_by nth_value \
     nullif unlikely
     """)
   private static let arithmetic = StatementOutline.words("* / % & | << >>")
@@ -106,7 +106,8 @@ package final class ValueKinds {
     switch (expression.kind, expression.name) {
     case (.group, _), (.collate, _), (.prefix, "+"): return children
     case (.conditional, _): return expression.branches
-    case (.call, "coalesce"), (.call, "ifnull"), (.call, "min"), (.call, "max"), (.call, "greatest"), (.call, "least"):
+    case (.call, "coalesce"), (.call, "ifnull"), (.call, "min"), (.call, "max"),
+      (.call, "greatest"), (.call, "least"):
       return children
     case (.call, "iif"): return Array(children.dropFirst())
     case (.call, "lag"), (.call, "lead"): return Array(children.prefix(1) + children.dropFirst(2))
@@ -157,7 +158,8 @@ package final class ValueKinds {
     case "interval_ms": return .duration
     case "text_like", "text_ilike", "starts_with": return .predicate
     case "cast_time": return call.children.last?.name == "time" ? .text : .timeText
-    case "cast_integer": return call.children.first.map { self[$0] } == .instant ? .instant : .number
+    case "cast_integer":
+      return call.children.first.map { self[$0] } == .instant ? .instant : .number
     case DecimalFunctions.fromUnits: return .number
     case _ where Self.numberFunctions.contains(call.name): return .number
     case _ where Self.timeTextFunctions.contains(call.name): return .timeText

@@ -91,7 +91,8 @@ extension SQLText {
       }
       let call = open.last.map { outline.syntax(at: $0 - 1) }
       if ["extract", "position", "substring", "trim"].contains(call),
-        [tokens[index].syntax, outline.syntax(at: index - 1)].contains(where: ["from", "in"].contains)
+        [tokens[index].syntax, outline.syntax(at: index - 1)].contains(
+          where: ["from", "in"].contains)
       {
         continue
       }

@@ -8,7 +8,9 @@ enum CalendarFunctions {
     SQLFunction("interval_ms", 1) { FunctionCall.run($0, $1, $2, CalendarFunctions.length) },
     SQLFunction("cast_time", 2) { FunctionCall.run($0, $1, $2, CalendarFunctions.cast) },
     SQLFunction("date_part", 2) { FunctionCall.run($0, $1, $2, CalendarFunctions.partOfTime) },
-    SQLFunction("interval_part", 2) { FunctionCall.run($0, $1, $2, CalendarFunctions.partOfInterval) },
+    SQLFunction("interval_part", 2) {
+      FunctionCall.run($0, $1, $2, CalendarFunctions.partOfInterval)
+    },
     SQLFunction("to_timestamp", 1) { FunctionCall.run($0, $1, $2, CalendarFunctions.fromSeconds) },
     SQLFunction("to_local", 2) {
       FunctionCall.run($0, $1, $2) { call throws(SQLError) in
@@ -49,7 +51,9 @@ enum CalendarFunctions {
     if case .null = call[2] { return }
     try call.connection.requireNumber(call.arguments[2])
     guard let time = try time(call, 0), let interval = try interval(call, 1) else { return }
-    guard let sum = interval.multiplied(by: sqlite3_value_double(call.arguments[2])).flatMap(time.adding)
+    guard
+      let sum = interval.multiplied(by: sqlite3_value_double(call.arguments[2])).flatMap(
+        time.adding)
     else { return try call.reject(rangeProblem) }
     call.finish(sum.localText + "Z")
   }
@@ -74,12 +78,17 @@ enum CalendarFunctions {
       clock = Instant(microseconds: read.wallMilliseconds * 1000 + read.nanoseconds / 1000)
     }
     guard let time = clock == nil ? try time(call, 0) : clock else { return }
-    guard type == "time" else { return call.finish(time.localText + (type == "timestamp" ? "" : "Z")) }
-    call.finish(String(time.localText.dropFirst(11).dropLast(time.microseconds % 1_000_000 == 0 ? 4 : 0)))
+    guard type == "time" else {
+      return call.finish(time.localText + (type == "timestamp" ? "" : "Z"))
+    }
+    call.finish(
+      String(time.localText.dropFirst(11).dropLast(time.microseconds % 1_000_000 == 0 ? 4 : 0)))
   }
 
   private static func move(_ call: FunctionCall, isToLocal: Bool) throws(SQLError) {
-    guard let zone = try TimeFunctions.zone(of: call, at: 1), let time = try time(call, 0) else { return }
+    guard let zone = try TimeFunctions.zone(of: call, at: 1), let time = try time(call, 0) else {
+      return
+    }
     let start = time.milliseconds
     let shift = isToLocal ? zone.offset(at: start) : zone.time(ofLocal: start) - start
     guard let moved = Instant(microseconds: time.microseconds + shift * 1000) else {
@@ -89,7 +98,9 @@ enum CalendarFunctions {
   }
 
   /// Returns nil unless the field is an hour or less.
-  private static func part(_ field: String, ofMicroseconds clock: Int64) -> (count: Int64, per: Int64)? {
+  private static func part(_ field: String, ofMicroseconds clock: Int64) -> (
+    count: Int64, per: Int64
+  )? {
     switch field {
     case "hour": (clock / 3_600_000_000, 1)
     case "minute": (clock / 60_000_000 % 60, 1)
@@ -105,7 +116,9 @@ enum CalendarFunctions {
     return name.last == "s" ? String(name.dropLast()) : name
   }
 
-  private static func finish(_ call: FunctionCall, part: (count: Int64, per: Int64)?) throws(SQLError) {
+  private static func finish(_ call: FunctionCall, part: (count: Int64, per: Int64)?)
+    throws(SQLError)
+  {
     guard let part else {
       return try call.reject(
         "This part cannot be extracted. Use year, quarter, month, week, day, hour, minute, second, "
@@ -136,7 +149,8 @@ enum CalendarFunctions {
       default: nil
       }
     let fraction =
-      field == "epoch" ? (time.microseconds, 1_000_000) : part(field, ofMicroseconds: time.microsecondsOfDay)
+      field == "epoch"
+      ? (time.microseconds, 1_000_000) : part(field, ofMicroseconds: time.microsecondsOfDay)
     try finish(call, part: whole.map { ($0, 1) } ?? fraction)
   }
 

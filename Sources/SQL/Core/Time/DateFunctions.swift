@@ -25,7 +25,8 @@ enum DateFunctions {
     _ context: OpaquePointer?, _ count: Int32, _ arguments: UnsafeMutablePointer<OpaquePointer?>?,
     _ pattern: StaticString
   ) {
-    FunctionCall.run(context, count, arguments) { call throws(SQLError) in try format(call, pattern) }
+    FunctionCall.run(context, count, arguments) { call throws(SQLError) in try format(call, pattern)
+    }
   }
 
   private static func format(_ call: FunctionCall, _ format: StaticString) throws(SQLError) {
@@ -40,7 +41,8 @@ enum DateFunctions {
   }
 
   private static func strftime(_ call: FunctionCall) throws(SQLError) {
-    guard call.count > 0, let format = call.text(0), let moment = try moment(of: call, from: 1) else {
+    guard call.count > 0, let format = call.text(0), let moment = try moment(of: call, from: 1)
+    else {
       return
     }
     checkLocalDay(call, at: 1)

@@ -49,7 +49,8 @@ struct Interval {
       rest = rest.drop { $0 == " " || $0 == "," }
       if isISO, rest.first == "t" { (isInTime, rest) = (true, rest.dropFirst()) }
       if rest.isEmpty || rest == "ago" { break }
-      let quantity = rest.prefix(1) + rest.dropFirst().prefix { $0.isNumber || $0 == "." || $0 == ":" }
+      let quantity =
+        rest.prefix(1) + rest.dropFirst().prefix { $0.isNumber || $0 == "." || $0 == ":" }
       rest = rest.dropFirst(quantity.count).drop { $0 == " " }
       isEmpty = false
       if quantity.contains(":") {
@@ -61,9 +62,11 @@ struct Interval {
       if isISO, !isInTime, name == "m" { name = "mon" }
       if name.isEmpty, rest.isEmpty { name = "s" }
       guard let count = Double(quantity),
-        let unit = Self.units[name] ?? (name.last == "s" ? Self.units[String(name.dropLast())] : nil),
+        let unit = Self.units[name]
+          ?? (name.last == "s" ? Self.units[String(name.dropLast())] : nil),
         add(
-          months: count * unit.months, days: unit.microseconds >= 8.64e10 ? count * unit.microseconds / 8.64e10 : 0,
+          months: count * unit.months,
+          days: unit.microseconds >= 8.64e10 ? count * unit.microseconds / 8.64e10 : 0,
           microseconds: unit.microseconds < 8.64e10 ? count * unit.microseconds : 0)
       else { return nil }
     }
@@ -74,9 +77,11 @@ struct Interval {
   private init() {}
 
   private mutating func addClock(_ text: Substring) -> Bool {
-    let parts = text.drop { $0 == "-" || $0 == "+" }.split(separator: ":", omittingEmptySubsequences: false)
+    let parts = text.drop { $0 == "-" || $0 == "+" }.split(
+      separator: ":", omittingEmptySubsequences: false)
     let numbers = parts.compactMap { Double($0) }
-    guard numbers.count == parts.count, numbers.count <= 3, numbers.dropFirst().allSatisfy({ $0 < 60 })
+    guard numbers.count == parts.count, numbers.count <= 3,
+      numbers.dropFirst().allSatisfy({ $0 < 60 })
     else { return false }
     let seconds = zip(numbers, [3600, 60, 1]).reduce(0) { $0 + $1.0 * $1.1 }
     return add(months: 0, days: 0, microseconds: (text.first == "-" ? -1e6 : 1e6) * seconds)
@@ -118,7 +123,9 @@ struct Instant {
   private(set) var microseconds: Int64
 
   init?(microseconds: Int64) {
-    guard TimeFunctions.printableTimes.contains(microseconds.flooredQuotient(1000)) else { return nil }
+    guard TimeFunctions.printableTimes.contains(microseconds.flooredQuotient(1000)) else {
+      return nil
+    }
     self.microseconds = microseconds
   }
 
@@ -128,7 +135,8 @@ struct Instant {
     case .text(let text):
       guard let time = TimeText(text) else { return nil }
       self.init(microseconds: time.milliseconds * 1000 + (time.nanoseconds + 500) / 1000)
-    case .integer(let number) where number.magnitude < 1 << 50: self.init(microseconds: number * 1000)
+    case .integer(let number) where number.magnitude < 1 << 50:
+      self.init(microseconds: number * 1000)
     case .real(let number) where abs(number) < 1e15:
       self.init(microseconds: Int64((number * 1000).rounded()))
     default: return nil

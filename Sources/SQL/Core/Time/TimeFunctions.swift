@@ -26,7 +26,9 @@ enum TimeFunctions {
 
   private static func milliseconds(_ call: FunctionCall) throws(SQLError) {
     if let duration = duration(call[0]) { return call.finish(.integer(duration)) }
-    guard let zone = try zone(of: call, at: 1), let time = try time(of: call, in: zone) else { return }
+    guard let zone = try zone(of: call, at: 1), let time = try time(of: call, in: zone) else {
+      return
+    }
     call.finish(.integer(time))
   }
 
@@ -35,7 +37,9 @@ enum TimeFunctions {
   }
 
   private static func iso(_ call: FunctionCall) throws(SQLError) {
-    guard let zone = try zone(of: call, at: 1), let time = try time(of: call, in: zone) else { return }
+    guard let zone = try zone(of: call, at: 1), let time = try time(of: call, in: zone) else {
+      return
+    }
     noteSeconds(call[0], in: "iso", call)
     try finish(call, text: time, in: zone)
   }
@@ -46,7 +50,9 @@ enum TimeFunctions {
         .failed,
         "The size of tumble() must be a positive duration, such as '5m', '1w', '1mo' or 300000.")
     }
-    guard let zone = try zone(of: call, at: 2), let time = try time(of: call, in: zone) else { return }
+    guard let zone = try zone(of: call, at: 2), let time = try time(of: call, in: zone) else {
+      return
+    }
     // With a size that is a number, the caller may be counting in seconds on purpose.
     if case .text = call[1] { noteSeconds(call[0], in: "tumble", call) }
     if case .milliseconds(let size) = size, call.count == 2 {
@@ -150,7 +156,9 @@ enum TimeFunctions {
 
   /// Returns the time in an argument, or nil if it is NULL.
   /// - Parameter zone: Applies to text without an offset.
-  private static func time(of call: FunctionCall, at index: Int = 0, in zone: TimeZone) throws(SQLError) -> Int64? {
+  private static func time(of call: FunctionCall, at index: Int = 0, in zone: TimeZone)
+    throws(SQLError) -> Int64?
+  {
     var time: Int64?
     switch call[index] {
     case .null: return nil

@@ -6,6 +6,8 @@ import Wire
 final class DeferredChanges {
   /// Every step of a join tries all of them again.
   private static let countMax = 1000
+  /// Stands for an input in the entries that mark the groups whose rows cannot be computed.
+  static let groups = 255
 
   private let state: StateFile
   private let range: KeyRange
@@ -45,6 +47,16 @@ final class DeferredChanges {
     if !keys.isEmpty, let stored = keys.remove(fullKey(key, input)) { try state.delete(stored) }
   }
 
+  /// The mark has only a hash of the group's key, which may have to be erased.
+  func mark(group: RawBytes, hasFailed: Bool) throws(SQLError) {
+    guard hasFailed || !keys.isEmpty else { return }
+    let key = ByteBuffer(integer: KeyHash.xxh64(group))
+    defer { withExtendedLifetime(key) {} }
+    guard hasFailed else { return try remove(key: key.rawBytes, input: Self.groups) }
+    guard keys.count < Self.countMax else { return }
+    try state.put(keys.insert(fullKey(key.rawBytes, Self.groups)).memberAfterInsert, ByteBuffer())
+  }
+
   /// Removes the changes that `apply` accepts.
   /// - Returns: Whether it accepted any.
   func retry(
@@ -56,6 +68,7 @@ final class DeferredChanges {
       guard let value = try state.get(stored) else { continue }
       let start = range.start.readableBytes
       let (input, key) = (Int(stored.rawBytes[start]), stored.dropping(first: start + 1))
+      guard input != Self.groups else { continue }
       defer { withExtendedLifetime((key, value)) {} }
       let row = value.readableBytes == 0 ? nil : StateRecord.read(value.rawBytes)
       if try apply(row, key.rawBytes, StateRecord.sourceKey(in: value.rawBytes), input) {

@@ -24,6 +24,8 @@ final class GroupDeltas: DeltaSink {
 
   let columns: String
   private(set) var usedBytes = 0
+  /// Receives the groups whose rows cannot be computed.
+  var failures: DeferredChanges?
   private let plan: AggregatePlan
   private let slots: [AggregatePlan.Slot]
   private let isGroupedByKey: Bool
@@ -153,6 +155,7 @@ final class GroupDeltas: DeltaSink {
         try saveMembers(of: group, prefix: prefix)
       }
       guard group.rowCount > 0 || plan.termCount == 0 else {
+        try failures?.mark(group: key.rawBytes, hasFailed: false)
         if let saved { try store.remove(key.rawBytes, saved: saved, output: output) }
         continue
       }
@@ -201,7 +204,8 @@ final class GroupDeltas: DeltaSink {
       if slots[slot].function.choosesValue {
         choosing.insert(slot)
       } else {
-        group.totals[slot].add(value, sign: count > 0 ? 1 : -1, for: slots[slot].function, isExact: isExact)
+        group.totals[slot].add(
+          value, sign: count > 0 ? 1 : -1, for: slots[slot].function, isExact: isExact)
       }
     }
     for slot in choosing {
@@ -219,7 +223,7 @@ final class GroupDeltas: DeltaSink {
   private func row(of group: Group, key: ByteBuffer, output: StepOutput) throws(SQLError)
     -> ByteBuffer
   {
-    var row = ByteBuffer()
+    var (row, hasFailed) = (ByteBuffer(), false)
     do throws(SQLError) {
       var results = group.values
       for slot in slots.indices where !slots[slot].function.choosesValue {
@@ -229,10 +233,12 @@ final class GroupDeltas: DeltaSink {
       try output.checkSize(key: key.rawBytes, value: row.rawBytes)
     } catch {
       guard error.isCausedByRecord, var cause = group.cause else { throw error }
+      hasFailed = true
       cause.message = "The record counts, but its group now has no row. \(error.message)"
       output.result.rejected.append(cause)
       row.clear()
     }
+    try failures?.mark(group: key.rawBytes, hasFailed: hasFailed)
     return row
   }
 }

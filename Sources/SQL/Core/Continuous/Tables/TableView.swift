@@ -80,6 +80,7 @@ final class TableView: ContinuousOperator {
     deferred =
       joinsTables || connection.isExact
       ? DeferredChanges(in: state, scope: statement.keyScope) : nil
+    if connection.isExact { (sink as? GroupDeltas)?.failures = deferred }
     let deltas = join.deltas(where: condition, key: "?\(keyParameter)")
     for (index, input) in statement.inputs.enumerated() {
       let kind = statement.stage?.inputs[input.table]?.kind ?? .table
@@ -104,7 +105,8 @@ final class TableView: ContinuousOperator {
   func failedRows() throws(SQLError) -> Int {
     guard connection.isExact, let deferred else { return 0 }
     try deferred.load()
-    return tables.indices.reduce(0) { $0 + (tables[$1].kind == .stream ? 0 : deferred.count(ofInput: $1)) }
+    let inputs = tables.indices.filter { tables[$0].kind != .stream } + [DeferredChanges.groups]
+    return inputs.reduce(0) { $0 + deferred.count(ofInput: $1) }
   }
 
   func trace(ofInput input: Int) -> InputTrace {
@@ -205,7 +207,9 @@ final class TableView: ContinuousOperator {
     do {
       try change(key, to: row, sourceKey: sourceKey, cause, output)
     } catch {
-      guard error.isCausedByRecord, joinsTables || tables[input].kind != .stream else { throw error }
+      guard error.isCausedByRecord, joinsTables || tables[input].kind != .stream else {
+        throw error
+      }
       // The view must not serve a row that has been replaced.
       if connection.isExact, row != nil { try change(key, to: nil, sourceKey: nil, cause, output) }
       guard
@@ -343,7 +347,9 @@ final class TableView: ContinuousOperator {
   }
 
   /// Like `collect`, for a row that the view has already accepted. Another join order could meet other values.
-  private func collect(stored key: RawBytes, sign: Int64, _ cause: RejectedRecord, _ output: StepOutput)
+  private func collect(
+    stored key: RawBytes, sign: Int64, _ cause: RejectedRecord, _ output: StepOutput
+  )
     throws(SQLError)
   {
     connection.isRetracting = true

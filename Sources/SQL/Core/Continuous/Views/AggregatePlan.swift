@@ -294,8 +294,9 @@ struct AggregatePlan {
     let token = call[call.startIndex].token
     let name = view.tokens[token].text.asciiLowercased
     guard var function = Accumulator.Function(rawValue: name) else {
+      let written = ["sorted_agg": "string_agg() or array_agg", "percentile_at": "percentile_cont"]
       throw view.error(
-        "A view cannot use \(name)(), because its state would grow with every record. Use it in a "
+        "A view cannot use \(written[name] ?? name)(), because its state would grow with every record. Use it in a "
           + "query with a `window`. Views support count, sum, total, avg, min, max, first, last, "
           + "min_by, max_by, stddev and variance.", at: token)
     }

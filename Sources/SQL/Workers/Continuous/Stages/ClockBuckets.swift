@@ -52,7 +52,9 @@ extension SelectScope {
     var arguments = try bucket.arguments.map(sql)
     if arguments.count == 1 { arguments.append("'1d'") }
     // A keyword for the date has lost the time of day.
-    if bucket.call.name == "current_date" { arguments[0] = String(arguments[0].dropFirst("date".count)) }
+    if bucket.call.name == "current_date" {
+      arguments[0] = String(arguments[0].dropFirst("date".count))
+    }
     // A shift by months can make a step up to three days longer.
     let distance = bucket.hasCalendarShift ? "\(gap) - ms('4d')" : gap
     arguments.insert(bucket.isRoundedAgain ? "0" : distance, at: 1)

@@ -58,7 +58,8 @@ extension SelectScope {
     for index in operands.indices.dropFirst() where slopes[index] != 0 || slopes[0] != 0 {
       let bucket = buckets[0] ?? buckets[index]
       if bucket == nil, slopes[index] == slopes[0] { continue }
-      guard abs(slopes[0] - slopes[index]) == 1, bucket == nil || slopes[0] * slopes[index] == 0 else {
+      guard abs(slopes[0] - slopes[index]) == 1, bucket == nil || slopes[0] * slopes[index] == 0
+      else {
         throw planner.refusal("a multiple of now()", at: comparison.token)
       }
       let sides = try [operands[0], operands[index]].map(sql)
@@ -71,7 +72,9 @@ extension SelectScope {
           .init(sql: "ms(\(sides[0])) - ms(\(sides[1]))", grows: slopes[0] > slopes[index]))
       }
       let isLowerBound = comparison.kind == .between ? index == 1 : comparison.name.hasPrefix(">")
-      if comparison.isEquality || isLowerBound == (slopes[0] < slopes[index]), tokens[comparison.token - 1].syntax != "not" {
+      if comparison.isEquality || isLowerBound == (slopes[0] < slopes[index]),
+        tokens[comparison.token - 1].syntax != "not"
+      {
         item.expiringConditions.insert(try sql(comparison))
       }
     }
