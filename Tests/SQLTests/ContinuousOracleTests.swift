@@ -14,7 +14,7 @@ import Wire
     var random = Random(seed: seed)
     let sql = random.viewStatement()
     let hasJoin = sql.contains("users")
-    let view = try ContinuousHarness(.view, sql, latest: hasJoin ? ["users"] : [])
+    let view = try ContinuousHarness(lenient: .view, sql, latest: hasJoin ? ["users"] : [])
     let model = try PlainTables()
     if hasJoin { try view.send(model.addUsers(count: 12, &random), input: 1) }
     var (replayStart, sweepStart) = (0, 0)
@@ -90,7 +90,7 @@ import Wire
     let condition = random.element(of: ["1", "0", "x > 0", "a IN (1, 2.5, 'a', '')", "n % 4 <> 1"])
     let failure = "CASE WHEN n % 7 = 0 THEN abs(-9223372036854775807 - (n > 0)) END"
     let sql = "SELECT n, a, x * 2, coalesce(b, y), \(failure) FROM orders WHERE \(condition)"
-    let (query, model) = (try ContinuousHarness(.query, sql), try PlainTables())
+    let (query, model) = (try ContinuousHarness(lenient: .query, sql), try PlainTables())
     for _ in 0..<4 {
       try model.database.execute("DELETE FROM orders")
       let rejectedBefore = query.rejected.count
@@ -118,7 +118,7 @@ import Wire
       "SELECT o.n, v.name FROM users v, users u, orders o WHERE \(condition) AND v.id = u.name",
       "SELECT n FROM orders WHERE a IN (SELECT id FROM users) UNION ALL SELECT b FROM orders",
     ])
-    let query = try ContinuousHarness(.query, sql, latest: ["users"])
+    let query = try ContinuousHarness(lenient: .query, sql, latest: ["users"])
     let model = try PlainTables()
     for _ in 0..<6 {
       try query.send(model.addUsers(count: random.below(10), &random), input: 1)
@@ -130,6 +130,17 @@ import Wire
       let expected = try model.rows(of: sql)
       try #require(rows.sorted() == expected, "\(sql)")
     }
+  }
+}
+
+extension ContinuousHarness {
+  /// Runs the statement as one from a format 1 store. Only such a statement mixes text and numbers as SQLite does.
+  fileprivate convenience init(
+    lenient kind: ContinuousDefinition.Kind, _ sql: String, latest: [String] = []
+  ) throws {
+    var definition = ContinuousDefinition(kind, sql, latest: latest)
+    definition.bound = BoundStatement(sql: sql, isExact: false)
+    try self.init(definition)
   }
 }
 

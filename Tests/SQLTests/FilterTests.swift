@@ -80,8 +80,10 @@ import Wire
   }
 
   @Test func aRecordCannotMakeAFilterReadTheClock() throws {
-    let result = try CompiledFilter(select: "date(t) a, ms(t) b").evaluate([#"{"t":"now"}"#])
-    #expect(result.values == [#"{"a":null,"b":null}"#])
+    for select in ["date(t) a", "ms(t) a"] {
+      let result = try CompiledFilter(select: select).evaluate([#"{"t":"now"}"#])
+      #expect(result.values.isEmpty && result.failedOffsets == [0])
+    }
   }
 
   @Test(arguments: [

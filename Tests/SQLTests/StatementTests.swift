@@ -47,7 +47,7 @@ import Wire
     (
       "SELECT fullkey, atom FROM json_tree('{\"a\":[1]}')", #"["$",null] ["$.a",null] ["$.a[0]",1]"#
     ),
-    ("SELECT id FROM orders WHERE _value LIKE '%SKU%' AND items GLOB '*y*'", "[1]"),
+    ("SELECT id FROM orders WHERE _value ILIKE '%SKU%' AND items GLOB '*y*'", "[1]"),
     (
       "SELECT t LIKE '%b', t LIKE 'a', t LIKE 'a_b', t GLOB 'a*b', 'a' LIKE t, t LIKE t, "
         + "char(97, 65533, 98) LIKE t FROM (SELECT char(97, 0, 98) AS t)", "[1,0,1,1,0,1,0]"
@@ -238,16 +238,10 @@ import Wire
   @Test(arguments: [
     ("SELECT id FROM orders WHERE totl > 1", "Did you mean total?"),
     ("SELECT USERID FROM cases", "Did you mean userId?"),
-    ("SELECT id FROM orders WHERE user = \"a\"", "'a', in single quotes"),
-    ("SELECT id FROM orders WHERE user > 5", "contains text but is compared with a number"),
     ("SELECT id FROM orders WHERE id IN ('1')", "contains numbers but is compared with text"),
-    ("SELECT id FROM orders WHERE _time > 'yesterday'", "ms("),
-    ("SELECT id FROM orders WHERE _time > unixepoch()", "looks like seconds"),
-    ("SELECT id FROM orders WHERE id = NULL OR total > 0", "IS NULL"),
     ("SELECT id FROM orders WHERE items->0 = 'x'", "->>"),
     ("SELECT n FROM numbers WHERE _offset < 6 AND n < 0", "beyond 64 bits"),
     ("SELECT o.name FROM orders o JOIN users u ON u.id = o.user", "name does not occur"),
-    ("SELECT ms(user) FROM orders", "returned NULL"),
     ("SELECT id FROM orders WHERE paid = 'true'", "without quotes"),
     ("SELECT id FROM orders WHERE items = 'x'", "objects or arrays"),
     ("SELECT n, m FROM decimals", "n contains numbers with more than 17 digits"),
@@ -257,6 +251,19 @@ import Wire
   func warns(statement: String, warning: String) throws {
     _ = try host.query(statement)
     #expect(host.warnings.count == 1 && host.warnings[0].contains(warning), "\(host.warnings)")
+  }
+
+  @Test(arguments: [
+    ("user = \"a\"", "Double quotes name a field"),
+    ("user > 5", "user is text, but is compared with a number"),
+    ("_time > 'yesterday'", "text that is not a time"),
+    ("_time > unixepoch()", "looks like"),
+    ("id = NULL OR total > 0", "IS NULL"),
+    ("ms(user) > 0", "not a time"),
+  ])
+  func rejectsAConditionThatWouldMislead(condition: String, message: String) throws {
+    let error = try #require(host.error("SELECT id FROM orders WHERE \(condition)"))
+    #expect(error.message.contains(message), "\(error)")
   }
 
   @Test(arguments: [
@@ -273,7 +280,7 @@ import Wire
     ("SELECT * FROM orders ORDER BY 2", 30, "Name the field"),
     ("SELECT * FROM orders NATURAL JOIN users", 21, "USING"),
     ("SELECT id REGEXP '(' FROM empty", 17, "regular expression"),
-    ("SELECT 1; SELECT 2", 10, "one statement"), ("SELECT id::text FROM orders", 9, "CAST"),
+    ("SELECT 1; SELECT 2", 10, "one statement"),
     ("WITH c(a, b) AS (SELECT * FROM users) SELECT a FROM c", 24, "Name the fields"),
     (" -- nothing", 11, "empty"),
     ("ATTACH 'x' AS y", 0, "Only SELECT"), ("PRAGMA table_list", 0, "Only SELECT"),

@@ -34,9 +34,7 @@ REFRESH_SHAPES = (
     "SELECT id, ref, v, lag(s) OVER (ORDER BY {names}) AS s, ok FROM {0} x",
     # A constant upper limit on the number would make this incremental, and no condition has one for `v`.
     "SELECT id, ref, row_number() OVER (ORDER BY id, ref, x.v, s, ok) AS v, s, ok FROM {0} x",
-    "SELECT {names} FROM {0} x EXCEPT SELECT {names} FROM {1} y WHERE y.ok",
     "SELECT {names} FROM {0} x UNION SELECT {names} FROM {1} y UNION ALL SELECT {names} FROM a",
-    "SELECT {names} FROM {0} x INTERSECT SELECT {names} FROM {1} y",
     "SELECT y.id, x.ref, y.v, x.s, y.ok FROM {0} x RIGHT JOIN {1} y ON x.id = y.ref",
     "SELECT y.id, x.ref, y.v, x.s, y.ok FROM {0} x FULL JOIN {1} y ON x.ref = y.ref",
     "SELECT {names} FROM {0} x ORDER BY {names} LIMIT 3 OFFSET 1",
@@ -122,7 +120,9 @@ class StatementGenerator:
 
     def query(self):
         if self.nests(0.15):
-            operators = self.rng.choice([["UNION ALL"], ["UNION ALL"], ["UNION"], ["UNION ALL", "UNION"]])
+            operators = self.rng.choice([
+                ["UNION ALL"], ["UNION ALL"], ["UNION"], ["UNION ALL", "UNION"], ["EXCEPT"], ["INTERSECT"],
+                ["UNION ALL", "EXCEPT"], ["INTERSECT", "UNION"]])
             return self.select() + "".join(f" {operator} {self.select()}" for operator in operators)
         return self.top_list() if self.chance(0.1) else self.select()
 

@@ -1,8 +1,8 @@
 """Sends the same changes to a server and to plain SQLite, which then computes the rows that a view must have."""
 
 import re
-import sqlite3
 
+import sqlite_dialect
 from support.query_api import append, change
 
 
@@ -11,7 +11,7 @@ class ReferenceDatabase:
 
     def __init__(self, server, tables, streams=None):
         self.server, self.tables, self.columns = server, tables, tables | (streams or {})
-        self.connection = sqlite3.connect(":memory:")
+        self.connection = sqlite_dialect.connect()
         for index, (name, columns) in enumerate(self.columns.items()):
             assert server.request("PUT", f"/v1/streams/{name}", {"shards": 1 + index % 2}).status == 201
             self.connection.execute(f"CREATE TABLE {name}({', '.join(columns)})")
@@ -33,7 +33,7 @@ class ReferenceDatabase:
         append(self.server, stream, rows)
 
     def rows(self, sql):
-        cursor = self.connection.execute(sql)
+        cursor = self.connection.execute(sqlite_dialect.with_nulls_greatest(sql))
         names = [column[0] for column in cursor.description]
         return [dict(zip(names, row, strict=True)) for row in cursor]
 

@@ -34,3 +34,10 @@ def rows(server, sql, params=None):
     result = run(server, sql, params)
     assert result["warnings"] == [], sql
     return result["rows"]
+
+
+def error(server, sql):
+    """Returns the message with which a statement is rejected or fails."""
+    response = server.request("POST", "/v1/sql", {"sql": sql})
+    assert response.status == 422, (sql, response)
+    return response.json["detail"]

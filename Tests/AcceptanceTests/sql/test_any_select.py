@@ -17,6 +17,8 @@ from support.server import LONG, drawn_seed
 
 # Forms that the generator does not produce, for which the planner has a case of its own.
 SPECIAL_STATEMENTS = (
+    "SELECT ref, s FROM a EXCEPT SELECT ref, s FROM p WHERE ok UNION SELECT id, s FROM b",
+    "SELECT ref FROM a INTERSECT SELECT ref FROM b EXCEPT SELECT id FROM c",
     "SELECT a.id, (SELECT count(*) FROM b WHERE b.ref = a.id LIMIT 1) AS n FROM a",
     "SELECT a.id, (SELECT count(*) FROM b WHERE b.ref = a.id GROUP BY b.ref) AS n FROM a",
     "SELECT a.id, (SELECT max(b.v) IS NULL FROM b WHERE b.ref = a.id AND a.ok) AS n FROM a",

@@ -68,6 +68,6 @@ def test_the_prompt_continues_after_errors_and_ctrl_c(cli, select):
         terminal.process.send_signal(signal.SIGINT)
         terminal.read("interrupted")
         terminal.type("SELECT upper('a;é'\n|| 'z') AS t; -- done\n")
-        terminal.read("A;éZ")
+        terminal.read("A;ÉZ")
         terminal.type(".quit\n")
         assert terminal.end() == 0

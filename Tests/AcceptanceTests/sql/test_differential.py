@@ -7,10 +7,12 @@ import csv
 import io
 import json
 import random
+import re
 import sqlite3
 
 import pytest
 
+import sqlite_dialect
 from sql_results import INFINITIES, canonical_rows
 from support.server import LONG, drawn_seed
 
@@ -19,7 +21,7 @@ ROUNDS = 25 if LONG else 1
 TEXTS = ["", "a", "A", "ab", "5", "5.0", "-1", "é", "水🌊", 'q"\\/', "it's", "x,y\n", "26-31-01"]
 INTEGERS = [0, 1, 2, 5, -1, 100, 2**53 + 1, 2**63 - 1, -(2**63)]
 BIG_INTEGERS = [2**63, 2**64 + 1, -(2**63) - 1, 10**30]
-REALS = [0.5, 1.0, 5.0, -2.25, 1e100, 0.1]
+REALS = [0.5, 1.0, 5.0, -2.25, 1e100, 0.125]
 # The JSON name of each field, and its column in the reference, where names ignore case.
 FIELDS = {"a": "a", "b": "b", "n": "n", "userId": "user1", "userid": "user2", "é x": "accent", "oid": "oid_"}
 
@@ -76,6 +78,21 @@ def load(server, reference, rng, stream, table):
             reference.execute(f"INSERT INTO {table} VALUES ({', '.join('?' * len(values))})", values)
 
 
+def number(sql):
+    """Text in arithmetic is an error, so this gives it the value NULL in both dialects."""
+    return f"nullif(iif(typeof({sql}) IN ('integer', 'real'), {sql}, NULL), 1e100)"
+
+
+def integer(sql):
+    """The server rounds where SQLite truncates."""
+    return f"CAST(iif(typeof({sql}) = 'integer', {sql}, NULL) AS INTEGER)"
+
+
+def is_type_error(message):
+    """Unlike SQLite, the server refuses to order text and numbers, and rejects a few other mistakes."""
+    return bool(re.search("is compared with|comparison with NULL|A chain such as", message))
+
+
 class Generator:
     """Writes SQL in which `{a}` and similar stand for names, which the server and the reference spell differently."""
 
@@ -99,9 +116,9 @@ class Generator:
             return self.field(tables) if self.rng.random() < 0.8 else self.literal()
         x, y = self.value(tables, depth - 1), self.value(tables, depth - 1)
         return self.rng.choice([
-            f"({x} {self.rng.choice('+-/%')} {y})", f"coalesce({x}, {y})", f"nullif({x}, {y})", f"typeof({x})",
-            f"({x} || {y})", f"upper({x})", f"abs({x})", f"length({x})", f"max({x}, {y})",
-            f"CAST({x} AS {self.rng.choice(['INTEGER', 'REAL', 'TEXT'])})",
+            f"({number(x)} {self.rng.choice('+-/')} nullif({number(y)}, 0))", f"coalesce({x}, {y})", f"nullif({x}, {y})", f"typeof({x})",
+            f"({x} || {y})", f"trim({x})", f"abs({x})", f"length({x})", f"max({x}, {y})",
+            self.rng.choice([integer(x), f"CAST({number(x)} AS REAL)", f"CAST({x} AS TEXT)"]),
             f"CASE WHEN {self.condition(tables, depth - 1)} THEN {x} ELSE {y} END"])
 
     def condition(self, tables, depth=2):
@@ -120,7 +137,7 @@ class Generator:
         terms = []
         for _ in range(self.rng.randint(1, 2)):
             outer = self.field(["x."])
-            outer = self.rng.choice([outer, outer, f"CAST({outer} AS INTEGER)", f"CAST({outer} AS TEXT)"])
+            outer = self.rng.choice([outer, outer, integer(outer), f"CAST({outer} AS TEXT)"])
             terms.append(f"{self.field(['y.'])} {self.rng.choice(['=', '=', '=', '<', '>='])} {outer}")
         return " AND ".join(terms)
 
@@ -154,7 +171,8 @@ def for_server(sql, **streams):
 def for_reference(sql):
     # Without the plus, SQLite takes the first row that an equality matches as the maximum, although 5 and '5' match.
     sql = sql.replace("(SELECT max(", "(SELECT max(+")
-    return sql.format(**{column: column for column in FIELDS.values()}, nested="nested", s="s", t="t")
+    return sqlite_dialect.with_nulls_greatest(
+        sql.format(**{column: column for column in FIELDS.values()}, nested="nested", s="s", t="t"))
 
 
 @pytest.fixture(params=range(ROUNDS))
@@ -164,7 +182,7 @@ def rng(request):
 
 @pytest.fixture
 def reference():
-    connection = sqlite3.connect(":memory:")
+    connection = sqlite_dialect.connect()
     # The reference answers every join with plain scans.
     connection.execute("PRAGMA automatic_index = OFF")
     yield connection
@@ -175,12 +193,14 @@ def test_statements_agree_with_sqlite(server, name, rng, reference):
     load(server, reference, rng, f"{name}.s", "s")
     load(server, reference, rng, f"{name}.S", "t")
     generator, nonempty = Generator(rng), 0
-    for _ in range(300):
+    for _ in range(400):
         # Whether an overflow is reached depends on the plan, so only filters test errors.
         template = generator.statement().replace("abs(", "sign(")
         sql = for_server(template, s=f"{name}.s", t=f"{name}.S")
         expected = reference.execute(for_reference(template)).fetchall()
         response = server.request("POST", "/v1/sql", {"sql": sql})
+        if response.status == 422 and is_type_error(response.json["detail"]):
+            continue
         assert response.status == 200, (sql, response)
         assert canonical_rows(response.json["rows"]) == canonical_rows(expected), sql
         nonempty += bool(expected)
@@ -190,7 +210,7 @@ def test_statements_agree_with_sqlite(server, name, rng, reference):
 def test_filters_agree_with_sqlite(server, name, rng, reference):
     load(server, reference, rng, name, "s")
     positions = reference.execute("SELECT _shard, _offset FROM s").fetchall()
-    generator = Generator(rng)
+    generator, compared = Generator(rng), 0
     for _ in range(100):
         condition, value = generator.condition([""]), generator.value([""])
         matches, failures = [], []
@@ -208,11 +228,16 @@ def test_filters_agree_with_sqlite(server, name, rng, reference):
                 failures.append(position)
         filter_ = {"where": for_server(condition), "select": for_server(value) + " AS v"}
         response = server.read(name, from_="earliest", limit=1000, **filter_)
+        if response.status == 422 and is_type_error(response.json["detail"]):
+            continue
         assert response.status == 200 and response.json["up_to_date"], (filter_, response)
+        skipped = {(entry["shard"], int(entry["offset"])): entry for entry in response.json.get("skipped", [])}
+        refused = {position for position, entry in skipped.items() if is_type_error(json.dumps(entry))}
         rows = [[record["shard"], int(record["offset"]), record["value"]["v"]] for record in response.json["records"]]
-        assert canonical_rows(rows) == canonical_rows(matches), filter_
-        skipped = [(entry["shard"], int(entry["offset"])) for entry in response.json.get("skipped", [])]
-        assert sorted(skipped) == failures, filter_
+        assert canonical_rows(rows) == canonical_rows(row for row in matches if tuple(row[:2]) not in refused), filter_
+        assert set(skipped) == set(failures) | refused, filter_
+        compared += len(positions) - len(refused)
+    assert compared > 50 * len(positions)
 
 
 def test_star_returns_every_member_in_every_format(server, stream, rng):

@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from sql_results import canonical_rows, rows, run
+from sql_results import canonical_rows, error, rows, run
 from sql_workers import stat, workers
 from support import query_api
 from support.server import drawn_seed
@@ -31,6 +31,8 @@ def people(server, stream):
 def test_ordinary_statements_are_right_and_have_no_warning(server, people):
     for sql, expected in [
         ("SELECT name->>'given' || ' ' || name->>'family' FROM P LIMIT 1", [["Mira Stone"]]),
+        ("SELECT 'n=' || id * 2, try_cast(name->>'given' AS numeric), ref::int FROM P LIMIT 1", [["n=2", None, 1]]),
+        ("SELECT total * 19.9, 10.1 + 20.2, sum(id / 10.0) FROM P WHERE id = 1", [[99.5, 30.3, 0.1]]),
         ("SELECT round(total, -2), CAST(total AS DECIMAL) / 2 FROM P", [[0.0, 2.5], [1300.0, 625.0]]),
         ("SELECT CAST(1.006 AS DECIMAL(10, 2)), floor(log10(1000))", [[1.01, 3.0]]),
         ("SELECT oid FROM (SELECT * FROM P ORDER BY total LIMIT 1)", [[7]]),
@@ -65,28 +67,38 @@ def test_ordinary_statements_are_right_and_have_no_warning(server, people):
         assert json.dumps(rows(server, people(sql))) == json.dumps(expected), sql
 
 
-def test_habits_from_other_dialects_cause_a_warning(server, people):
-    for sql, warning in [
+def test_a_mistake_is_an_error(server, people):
+    for sql, message in [
         ("SELECT id, sum(total) FROM P", "id is neither in GROUP BY"), ("SELECT *, count(*) FROM P", "GROUP BY"),
         ("SELECT (name->>'given') + ' ' FROM P", "concat()"), ("SELECT id FROM P WHERE id = 1 || id = 2", "write OR"),
-        ("SELECT id FROM P WHERE ((id = 1) || (paid))", "write OR"), ("SELECT tags || items FROM P", "json_patch"),
+        ("SELECT id FROM P WHERE ((id = 1) || (paid))", "write OR"),
         ("SELECT id FROM P WHERE (1 < id) < 5", "1 < x AND x < 5"), ("SELECT id FROM P WHERE ((ref)) > (1)", "CAST"),
+        ("SELECT count(*) FROM P GROUP BY _shard HAVING total > 9", "total>9 is neither"),
+        ("SELECT id, count(*), max(_time) FROM P", "id is neither in GROUP BY"),
+        ("SELECT CAST(name->>'given' AS REAL) FROM P", '"Mira"'), ("SELECT name->>'given' * 2 FROM P", "arithmetic"),
+        ("SELECT 19.5 % 2", "mod(x, y)"), ("SELECT id FROM P WHERE ref = 'a' OR 'b'", "x IN ("),
+        ("SELECT sum(tags) FROM P", "not a number"), ("SELECT total / (id - 1) FROM P", "Division by zero"),
+        ('SELECT id FROM P WHERE ref = "DE"', "write 'DE'"), ("SELECT id FROM P WHERE total > '10'", "Remove the quotes"),
+    ]:
+        assert message in error(server, people(sql)), sql
+
+
+def test_habits_from_other_dialects_cause_a_warning(server, people):
+    for sql, warning in [
+        ("SELECT tags || items FROM P", "json_patch"),
         ("SELECT 1 FROM P WHERE (ref, id) IN (VALUES (1, 1))", "ref contains text"),
         ("SELECT 1 FROM P a JOIN P b ON a.ref = b.id", "ref contains text"),
         ("WITH c AS (SELECT _value->>'ref' AS r FROM P) SELECT 1 FROM c, P WHERE r = id", "contains text"),
-        ("SELECT 'n=' || id * 2 FROM P", "arithmetic"), ("SELECT array_contains(items, 'a', 'sk') FROM P", "'sk'"),
-        ("SELECT count(*) FROM P GROUP BY _shard HAVING total > 9", "total>9 is neither"),
+        ("SELECT array_contains(items, 'a', 'sk') FROM P", "'sk'"),
         ("SELECT count(*) OVER (ORDER BY ref RANGE 7 PRECEDING) FROM P", "RANGE"),
         ("SELECT name->>'givne' FROM P", "Did you mean given?"),
         ("SELECT value->>'sk' FROM P, json_each(items)", "'sk'"),
         ("SELECT 1 FROM P, json_each(_value, '$.tagz')", "Did you mean tags?"),
         ("SELECT json_type(name, '$.givne') FROM P", "Did you mean given?"),
-        ("SELECT id, count(*), max(_time) FROM P", "id is neither in GROUP BY"),
-        ("SELECT CAST(name->>'given' AS REAL) FROM P", "CAST"), ("SELECT name->>'given' * 2 FROM P", "arithmetic"),
         ("SELECT id FROM P EXCEPT SELECT ref FROM P", "ref contains text"),
         ("SELECT 1 FROM P JOIN (SELECT ref AS id FROM P) USING (id)", "ref contains text"),
-        ("SELECT 1 FROM P WHERE CAST(id AS TEXT) = oid", "oid contains numbers"), ("SELECT 19.5 % 2", "mod(x, y)"),
-        ("SELECT id FROM P WHERE ref = 'a' OR 'b'", "x IN ("), ("SELECT name || '{}' FROM P", "json_patch"),
+        ("SELECT 1 FROM P WHERE CAST(id AS TEXT) = oid", "oid contains numbers"),
+        ("SELECT name || '{}' FROM P", "json_patch"),
     ]:
         assert warning in " ".join(run(server, people(sql))["warnings"]), sql
 
@@ -299,5 +311,5 @@ def test_outer_joins_with_subqueries_use_an_index(fresh):
 def test_warnings_follow_the_values_that_a_statement_reads(server, stream):
     query_api.append(server, stream, [{"kind": "number", "v": 1}, {"kind": "text", "v": "a"}] * 200)
     assert rows(server, f"SELECT sum(v) FROM `{stream}` WHERE kind = 'number'") == [[200]]
-    long = server.request("POST", "/v1/sql?format=csv", f"SELECT printf('%1000d', v + 1) FROM `{stream}`")
-    assert "counts as 0" in long.headers["millrace-warnings"]
+    long = server.request("POST", "/v1/sql?format=csv", f"SELECT printf('%1000d', v = 1) FROM `{stream}`")
+    assert "contains text" in long.headers["millrace-warnings"]

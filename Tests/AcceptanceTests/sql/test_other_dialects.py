@@ -64,36 +64,41 @@ def test_a_form_that_sqlite_would_misread_or_does_not_know_gets_advice(run):
     for sql, advice in [
         ("SELECT 1 FROM EVENTS a JOIN EVENTS b USING (id) JOIN EVENTS c USING (at)", "ON b.at = c.at"),
         ("SELECT 1 FROM EVENTS a, EVENTS b JOIN EVENTS c USING (id)", "ambiguous"),
-        ("SELECT CAST(at AS DATE) FROM EVENTS", "date(x)"),
-        ("SELECT CAST(at AS timestamp with time zone) FROM EVENTS", "ms(x)"),
-        ("SELECT CAST(at AS STRING(5)) FROM EVENTS", "TEXT"),
+        ("SELECT CAST(at AS STRING(5)) FROM EVENTS", "Use text"), ("SELECT interval '1 fortnight'", "'90 minutes'"),
         ("SELECT tags[0] FROM EVENTS", "items->>0"), ("SELECT payload['size'] FROM EVENTS", "items->>0"),
-        ("SELECT ms('now') - '1h'", "ms('1h')"), ("SELECT current_date - 1", "ms('1d')"),
+        ("SELECT ms('now') - '1h'", "ms('1h')"), ("SELECT current_timestamp - 1", "interval '1 day'"),
         ("SELECT 1 FROM EVENTS WHERE 'a' IN tags", "json_each(tags)"), ("SELECT ‘a’", "typographic"),
-        ("SELECT ms('now') - INTERVAL '1 hour'", "ms('1h')"), ("SHOW TABLES", "/v1/streams"),
+        ("SELECT now() - INTERVAL 1 hour", "interval '1 hour'"), ("SHOW TABLES", "/v1/streams"),
         ("SELECT * FROM EVENTS EMIT CHANGES", "live=sse"), ("SELECT TOP 5 id FROM EVENTS", "LIMIT"),
-        ("SELECT extract(hour FROM _time) FROM EVENTS", "strftime"), ('SELECT id, FROM "orders"', "comma"),
-        ("SELECT group_concat(id ORDER BY id) FROM EVENTS", "subquery"), ("SELECT * FORM EVENTS", "FROM instead"),
+        ("SELECT id FROM EVENTS WHERE id = NULL", "IS NULL"), ('SELECT id, FROM "orders"', "comma"),
+        ("SELECT sum(id ORDER BY id) FROM EVENTS", "string_agg"), ("SELECT * FORM EVENTS", "FROM instead"),
         ("SELECT @timestamp FROM EVENTS", '"@timestamp"'),
     ]:
         result = run(sql)
-        if "group_concat" in sql and "rows" in result:
-            continue  # SQLite supports this form from version 3.44.
         assert result.get("code") == "invalid_sql" and "position" in result, (sql, result)
         assert advice in result["detail"], (sql, result)
 
 
-def test_a_comparison_that_cannot_work_causes_a_warning(run):
+def test_an_error_points_into_the_text_that_the_user_wrote(run):
+    for sql, marker in [("SELECT 1::int, 'é' ILIKE 'É', nope(1)", "nope"), ("SELECT 1::int + ) 2", ")"),
+                        ("SELECT lower('A') = 'a' AND 1::int = NULL", "= NULL")]:
+        assert int(run(sql)["position"]) == sql.index(marker), sql
+
+
+def test_a_comparison_that_cannot_work_fails_or_causes_a_warning(run):
     for condition, warning in [
-        ("payload->>'size' = '1'", "'size' contains numbers"), ("(e.payload->>'$.ref') > 1", "'$.ref' contains text"),
+        ("payload->>'size' = '1'", "'size' contains numbers"),
         ("'1' = payload->'head'->>'number'", "contains numbers"), ("payload->>'merged' = 'true'", "booleans"),
         ("json_extract(payload, '$.ref') IN (1, 2)", "contains text"), ("payload->>'head' = 1", "objects"),
-        ("at IN (SELECT _time FROM EVENTS)", "ms(at)"), ("id > date('now')", "id contains numbers"),
-        ("_time > unixepoch() - 60", "seconds"), ("_time > '1h'", "ms('1h')"), ("id = NULL", "IS NULL"),
-        ("user-agent = 'curl'", '"user-agent"'), ("id > (SELECT sum(tags) FROM EVENTS)", "counts as 0"),
+        ("at IN (SELECT _time FROM EVENTS)", "ms(at)"), ("user-agent = 'curl'", None),
     ]:
         result = run(f"SELECT id FROM EVENTS e WHERE {condition}")
-        assert warning in " ".join(result["warnings"]), (condition, result)
+        assert warning in " ".join(result["warnings"]) if warning else "Text is compared" in result["detail"], condition
+    for condition, message in [
+        ("(e.payload->>'$.ref') > 1", "is text"), ("id > date('now')", "id is a number"),
+        ("_time > unixepoch() - 60", "seconds"), ("_time > '1h'", "interval '1 hour'"),
+    ]:
+        assert message in run(f"SELECT id FROM EVENTS e WHERE {condition}")["detail"], condition
 
 
 def test_similar_valid_forms_cause_neither_errors_nor_warnings(run):

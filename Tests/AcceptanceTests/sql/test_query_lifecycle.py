@@ -122,7 +122,7 @@ def test_likely_mistakes_cause_warnings(node):
     for name, sql, fields, warning in [
         ("number", lookup.format("o.user"), join, "_key is text"),
         ("text", lookup.format("CAST(o.user AS TEXT)"), join, None),
-        ("seconds", "SELECT count(*) FROM orders GROUP BY tumble(ts, '1m')", {}, "multiply them by 1000"),
+        ("seconds", "SELECT count(*) FROM orders GROUP BY tumble(ts, '1m')", {}, None),
         ("intended", "SELECT count(*) FROM orders GROUP BY tumble(ts, 60)", {}, None),
     ]:
         create(node, "views", name, sql, **fields)
@@ -130,3 +130,4 @@ def test_likely_mistakes_cause_warnings(node):
         warnings = node.get(f"/v1/views/{name}").json["warnings"]
         assert [warning in text for text in warnings] == [True] if warning else warnings == []
     assert rows(node, "text") == {"[]": {"n": 1}}
+    assert list(rows(node, "seconds")) == [str(START // 60_000 * 60_000)]

@@ -1,5 +1,6 @@
 """The defaults of views and queries: `force`, dead letters for late records, fresh reads and keys in exports."""
 
+import concurrent.futures
 import json
 
 import pytest
@@ -215,3 +216,28 @@ def test_an_export_has_the_keys_unless_its_columns_identify_the_rows(server, str
     for query, expected in (("", header), ("&include_key=true", f"_key,{bare}"), ("&include_key=false", bare)):
         csv, ndjson = (server.get(f"/v1/views/{name}/rows?format={form}{query}").body for form in ("csv", "ndjson"))
         assert csv.decode().split()[0] == ",".join(json.loads(ndjson.splitlines()[0])) == expected
+
+
+def test_a_filtered_read_during_a_reset_has_the_acknowledged_row(fresh):
+    server = fresh().start()
+    server.create("s")
+    create(server, "views", "v", "SELECT k, count(*) AS n FROM s GROUP BY k")
+    server.append("s", {"k": "a"})
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        resets = pool.submit(lambda: [server.request("POST", "/v1/views/v:reset").status for _ in range(15)])
+        while not resets.done():
+            response = server.get("/v1/views/v/rows?where=k%3D'a'")
+            assert len(response.json["items"]) == 1 if response.status == 200 else "fresh=false" in response.json["detail"]
+    assert set(resets.result()) == {200}
+
+
+def test_a_view_behind_a_deleted_input_is_read_only_with_fresh_false(fresh):
+    server = fresh().start()
+    server.create("s")
+    create(server, "views", "first", "SELECT k, count(*) AS n FROM s GROUP BY k")
+    create(server, "views", "second", "SELECT count(*) AS n FROM first")
+    assert server.get("/v1/views/second/rows").status == 200
+    assert server.request("DELETE", "/v1/streams/s?force=true").status < 300
+    response = server.get("/v1/views/second/rows")
+    assert response.status == 409 and "fresh=false" in response.json["detail"]
+    assert server.get("/v1/views/second/rows?fresh=false").status == 200

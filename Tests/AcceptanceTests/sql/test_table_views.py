@@ -3,11 +3,11 @@
 import contextlib
 import random
 import shutil
-import sqlite3
 import statistics
 
 import pytest
 
+import sqlite_dialect
 from sql_results import canonical_rows, replay
 from support.query_api import append, change, create, rows, wait_for, wait_for_records
 from support.server import LONG, drawn_seed
@@ -76,7 +76,7 @@ def change_at_random(rng, server, reference, table):
 @pytest.mark.parametrize("number", range(30 if LONG else 2))
 def test_random_views_equal_their_statements(server, number):
     rng = random.Random(drawn_seed() + number)
-    with contextlib.closing(sqlite3.connect(":memory:")) as reference:
+    with contextlib.closing(sqlite_dialect.connect()) as reference:
         for table in TABLES:
             reference.execute(f"CREATE TABLE {table}(_key TEXT, id, ref, v, s)")
         views = {}
@@ -93,7 +93,8 @@ def test_random_views_equal_their_statements(server, number):
                     shutil.rmtree(server.directory / "data/sql-state", ignore_errors=True)
                 server.start()
             for name, (settings, sql) in views.items():
-                reference.executescript(f"DELETE FROM {name}; INSERT INTO {name} {sql}")
+                select = sqlite_dialect.with_nulls_greatest(sql)
+                reference.executescript(f"DELETE FROM {name}; INSERT INTO {name} {select}")
                 found = canonical_rows(row.values() for row in rows(server, name).values())
                 assert found == canonical_rows(reference.execute(f"SELECT * FROM {name}")), settings
     for name, (settings, _) in views.items():
@@ -114,7 +115,7 @@ def test_a_removed_value_leaves_no_trace(server):
                                        "first": 0.5, "last": 4.25, "highest": 3, "lowest": 2}
 
 
-def test_a_record_that_fails_for_one_joined_row_changes_nothing(server):
+def test_a_row_that_fails_for_one_joined_row_fails_reads_until_it_is_corrected(server):
     change(server, "a", [(key, {"v": value}) for key, value in enumerate([1, 2, -2**63 + 1])])
     change(server, "b", [(1, {"v": 0})])
     create(server, "views", "v", "SELECT count(*) AS n, min(abs(a.v - b.v)) AS least FROM a, b", tables=["a", "b"],
@@ -122,10 +123,24 @@ def test_a_record_that_fails_for_one_joined_row_changes_nothing(server):
     assert rows(server, "v") == {"[]": {"n": 3, "least": 1}}
     change(server, "b", [(1, {"v": 1}), (2, {"v": 1})])
     append(server, "a", [{"v": 0}])
-    assert rows(server, "v") == {"[]": {"n": 3, "least": 1}}
+    failed = server.get("/v1/views/v/rows")
+    assert failed.status == 409 and "2 rows" in failed.json["detail"] and "fresh=false" in failed.json["detail"]
+    assert server.get("/v1/views/v/rows?fresh=false").json["items"][0]["value"] == {"n": 0, "least": None}
     assert len(server.read_all("dead")) == 3
-    change(server, "b", [(1, None)])
-    assert rows(server, "v") == {"[]": {"n": 0, "least": None}}
+    change(server, "b", [(1, None), (2, {"v": 0})])
+    assert rows(server, "v") == {"[]": {"n": 3, "least": 1}}
+
+
+def test_a_group_that_cannot_be_computed_fails_reads_until_it_changes(server):
+    create(server, "views", "v", "SELECT k, sum(x) / sum(y) AS ratio FROM a GROUP BY k", tables=["a"])
+    change(server, "a", [(1, {"k": "p", "x": 6, "y": 0}), (2, {"k": "q", "x": 6, "y": 0}), (3, {"k": "r", "y": 0})])
+    for step in range(2):
+        assert "2 rows" in server.get("/v1/views/v/rows").json["detail"]
+        if step == 0:
+            server.kill()
+            server.start()
+    change(server, "a", [(1, {"k": "p", "x": 6, "y": 2}), (2, None)])
+    assert rows(server, "v") == {"p": {"k": "p", "ratio": 3}, "r": {"k": "r", "ratio": None}}
 
 
 def test_top_lists_of_records_and_of_running_totals(server):
@@ -199,7 +214,7 @@ def test_a_change_that_a_bad_partner_row_blocks_applies_once_that_row_is_correct
     bad = -2**63
     for table, key, value in [("b", 1, bad), ("a", 1, 5), ("b", 2, 70), ("a", 2, bad), ("b", 2, None)]:
         change(server, table, [(key, value and {"id": key, "v": value})])
-        rows(server, "v")
+        assert server.get("/v1/views/v/rows").status == (200 if (table, key) == ("b", 1) else 409)
     server.kill()
     server.start()
     change(server, "b", [(1, {"id": 1, "v": 3})])

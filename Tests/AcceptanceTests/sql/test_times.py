@@ -3,12 +3,15 @@
 import datetime
 import json
 import random
+import re
 import sqlite3
+import time
 import zoneinfo
 
 import pytest
 
-from sql_results import rows, run
+from ageing.clock import FastClock
+from sql_results import error, rows, run
 from support import query_api
 from support.server import drawn_seed
 
@@ -111,17 +114,23 @@ def test_the_date_functions_agree_with_sqlite_where_it_has_a_result(server, rng)
     assert dict(zip(calls, rows(server, sql)[0], strict=True)) == dict(zip(calls, expected, strict=True))
 
 
-def test_what_is_not_clearly_a_time_causes_a_warning(server, stream):
+def test_what_is_not_clearly_a_time_causes_an_error_or_a_warning(server, stream):
     server.append_lines(stream, [{"us": "03/05/2026", "at": "2026-03-05T10:00:00Z", "seconds": 1772712000,
                                   "n": 20260305}])
     for expression, warning in [
-        ("us > '2026-01-01'", "ambiguous"), ("at > '03/05/2026'", "ambiguous"), ("date(us)", "ambiguous"),
-        ("date(n)", "not a time"), ("date(at, '1 fortnight')", "modifier"), ("strftime('YYYY-MM', at)", "format"),
-        ("strftime('%Q', at)", "format"), ("iso(seconds)", "seconds"), ("(seconds) > now() - ms('1h')", "seconds"),
-        ("at + 3600", "ms(at)"), ("_time > 1772712000", "seconds"), ("date(at, 'localtime')", "Name a zone"),
-        ("strftime('%H', at) > 9", "CAST"), ("_time - seconds", "seconds"), ("_time < 2099-03-05", "subtraction"),
+        ("us > '2026-01-01'", "ambiguous"), ("at > '03/05/2026'", "ambiguous"),
+        ("date(at, 'localtime')", "Name a zone"), ("_time - seconds", "seconds"),
     ]:
         assert warning in " ".join(run(server, f'SELECT {expression} FROM "{stream}"')["warnings"]), expression
+    for expression, message in [
+        ("date(us)", "ambiguous"), ("date(n)", "not a time"), ("date(at, '1 fortnight')", "modifier"),
+        ("strftime('YYYY-MM', at)", "format"), ("strftime('%Q', at)", "format"), ("at + 3600", "ms(at)"),
+        ("_time > 1772712000", "seconds"), ("strftime('%H', at) > 9", "CAST"), ("_time < 2099-03-05", "subtraction"),
+    ]:
+        assert message in error(server, f'SELECT {expression} FROM "{stream}"'), expression
+    units = "(SELECT value FROM json_each('[1772712000, 1772712000000, 1772712000000000, 1772712000000000000]'))"
+    assert rows(server, f"SELECT DISTINCT iso(value), value > ms('2026-03-05') FROM {units}") == [
+        ["2026-03-05T12:00:00.000Z", 1]]
     sql = ("SELECT date(seconds), date(seconds * 1000), date(at) - '2026-03-01', at + ms('1s') - ms(at) "
            f'FROM "{stream}"')
     assert rows(server, sql) == [["2026-03-05", "2026-03-05", 4, 1000]]
@@ -144,11 +153,9 @@ def test_one_instant_is_equal_in_every_spelling(server, stream):
         assert server.request("POST", "/v1/sql", body).json["rows"] == [[1]], parameter
     later = "2026-03-05T08:00:00Z"
     assert rows(server, f"SELECT at FROM {table} UNION SELECT '{later}' ORDER BY at DESC LIMIT 1") == [[later]]
-    for sql, warning in [
-        (f"SELECT 1 FROM {table} a JOIN {table} b ON a.at = b.utc", "spell times differently"),
-        (f"SELECT millis > unixepoch('2030-01-01') - 60 FROM {table}", "seconds"),
-    ]:
-        assert warning in " ".join(run(server, sql)["warnings"]), sql
+    joined = run(server, f"SELECT 1 FROM {table} a JOIN {table} b ON a.at = b.utc")
+    assert "spell times differently" in " ".join(joined["warnings"])
+    assert "seconds" in error(server, f"SELECT millis > unixepoch('2030-01-01') - 60 FROM {table}")
 
 
 def test_the_newest_records_come_from_the_tail_in_reverse_order(server, name, rng):
@@ -199,3 +206,41 @@ def test_views_compute_with_times_like_statements(server, stream):
     assert server.request("POST", "/v1/sql?fresh=true",
                           {"sql": f'SELECT * FROM "{stream}-days"'}).json["rows"] == expected
     server.request("DELETE", f"/v1/views/{stream}-days")
+
+
+def test_first_and_last_follow_append_order_across_shards(server, name):
+    server.create(name, {"shards": 4})
+    sql = f'SELECT first(n) AS f, last(n) AS l FROM "{name}"'
+    for number, shard in enumerate([3, 0, 2, 1, 0]):
+        server.append(name, {"n": number or None}, shard=shard)
+        time.sleep(0.003)
+    query_api.create(server, "views", f"{name}-span", sql)
+    assert rows(server, sql) == rows(server, f'SELECT * FROM "{name}-span"') == [[1, 4]]
+    server.request("DELETE", f"/v1/views/{name}-span")
+
+
+def test_views_follow_the_start_of_the_day_and_of_the_month(fresh, tmp_path, rng):
+    clock, day = FastClock(tmp_path), datetime.timedelta(days=1)
+    server = fresh(environment=clock.environment).start()
+    server.create("s")
+    conditions = [
+        "at >= date_trunc('month', now())", "at::date = current_date", "at < current_date - 3",
+        "at >= date_trunc('month', now()) - interval '1 month' AND at < date_trunc('month', current_date)",
+        "at > tumble(now(), '1w', 'Europe/Berlin')", "at > current_timestamp - interval '5 days'"]
+    # No boundary is near the hour at which the test compares.
+    clock.leap((6 * 3600 - int(clock.now)) % 86_400)
+    today = datetime.datetime.fromtimestamp(clock.now, UTC).replace(hour=12, minute=0, second=0, microsecond=0)
+    query_api.append(server, "s", [{"at": (today + n * day).isoformat()} for n in range(-70, 70)])
+    statements = [f"SELECT count(*), min(at), max(at) FROM s WHERE {condition}" for condition in conditions]
+    for index, sql in enumerate(statements):
+        query_api.create(server, "views", f"v{index}", sql)
+    for _ in range(10):
+        # A statement's worker has the real clock.
+        now = f"timestamptz '{datetime.datetime.fromtimestamp(clock.now, UTC)}'"
+        for index, sql in enumerate(statements):
+            fixed = re.sub(r"now\(\)|current_timestamp", now, sql).replace("current_date", f"({now})::date")
+            found = query_api.rows(server, f"v{index}")
+            assert [list(row.values()) for row in found.values()] == rows(server, fixed), sql
+        server.kill()
+        clock.leap(rng.choice([1, 1, 6, 13]) * 86_400)
+        server.start()

@@ -283,7 +283,8 @@ private struct WriterHarness {
     var next = takeover(knowing: WriterHarness().writer.state)
     next.retention = Retention(age: .seconds(8 * 3600), bytes: nil)
     _ = next.receive(.appended(.success(2402)), now: .zero)
-    guard case .done(var state) = next.receive(.messages(.success(messages)), now: .zero) else {
+    let log = messages + [WriterHarness.message(2402, WriterHarness.epochFrame(6))]
+    guard case .done(var state) = next.receive(.messages(.success(log)), now: .zero) else {
       Issue.record("The takeover has not finished.")
       return
     }

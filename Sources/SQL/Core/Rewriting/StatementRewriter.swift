@@ -97,6 +97,7 @@ package final class StatementRewriter {
       select.results.contains { $0.expression?.contains { $0.kind == .collate } == true }
     }
     for select in selects {
+      checkConditions(of: select)
       for expression in select.expressions { visit(expression) }
     }
     for query in tree.queries {
@@ -107,7 +108,6 @@ package final class StatementRewriter {
       rewriteOrder(ofCompound: query)
     }
     for select in selects {
-      checkConditions(of: select)
       checkJoinColumns(of: select)
       checkCase(of: select)
       for source in select.sources {
