@@ -122,6 +122,8 @@ class Comparison:
 
     def check_view(self, name, sql):
         response = self.server.get(f"/v1/views/{name}/rows?fresh=true&page_size=1000")
+        # A view may report an error for a row, but must not stop.
+        assert response.status == 200 or self.server.get(f"/v1/views/{name}").json["state"] != "failed", (sql, response)
         if self._succeeded("view", sql, response):
             self._compare("view", sql, [list(item["value"].values()) for item in response.json["items"]])
 

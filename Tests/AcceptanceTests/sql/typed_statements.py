@@ -55,7 +55,9 @@ LITERALS = {
 PREFIXES = {"instant": "timestamptz ", "local": "timestamp ", "date": "date "}
 PLAIN = ["int", "decimal", "double", "text", "instant", "local", "date"]
 DECLARED = ["enum", "interval", "time", "money", "char"]
-"""Types whose order is known only from the declaration of a column. Filters cannot use them."""
+"""Types whose order is known only from the declaration of a column."""
+NEEDS_DECLARATION = [*(f"{{{kind}_column}}" for kind in DECLARED), "{bool_column}::text", "{local_column} AT TIME ZONE"]
+"""Filters do not know declared types, and differ from PostgreSQL without an error for forms that contain these."""
 
 FORMS = {
     "int": [
@@ -71,7 +73,8 @@ FORMS = {
     "double": ["({double} + {double})", "({double} * {int_literal})", "({int_column} ^ 2)", "{int}::float8"],
     "text": [
         "lower({text})", "upper({text})", "({text} || {text})", "({text} || {int})", "concat({text}, {int})",
-        "{int}::text", "{bool}::text", "{date}::text", "left({text}, {int_literal})", "right({text}, {int_literal})",
+        "{int}::text", "{bool_column}::text", "{date}::text",
+        "left({text}, {int_literal})", "right({text}, {int_literal})",
         "substring({text} FROM {int_literal} FOR {count_literal})", "substring({text} FROM {int_literal})",
         "trim({text})", "trim(LEADING 'aA' FROM {text})", "replace({text}, 'a', 'xy')", "split_part({text}, 'a', 2)",
         "{text}::varchar(2)"],
@@ -119,7 +122,7 @@ VIEWS = [
     "SELECT {decimal} AS x FROM orders a UNION SELECT {other decimal} FROM customers b",
     "SELECT DISTINCT ON (a.ref) a.ref, a.id FROM orders a ORDER BY a.ref, {order}, a.id",
     "SELECT a.id FROM orders a ORDER BY {order}, a.id FETCH FIRST {count_literal} ROWS ONLY",
-    # The bound lies between the generated days whenever the test runs.
+    # The bound is far from every generated day, so the two clocks need not agree.
     "SELECT a.id FROM orders a WHERE a.at >= date_trunc('month', now()) - interval '45 years' AND {bool}"]
 STATEMENTS = [
     *VIEWS,
@@ -169,5 +172,5 @@ class Generator:
             literal = PREFIXES.get(kind, "") + self.rng.choice(LITERALS[kind])
             return f"({literal})::{'float8' if kind == 'double' else 'text'}" if kind in ("double", "text") else literal
         # Only filters have no qualifier.
-        forms = [form for form in FORMS[kind] if qualifier or not any(f"{{{name}_" in form for name in DECLARED)]
+        forms = [form for form in FORMS[kind] if qualifier or not any(part in form for part in NEEDS_DECLARATION)]
         return self._expand(self.rng.choice(forms), qualifier, depth - is_type)
