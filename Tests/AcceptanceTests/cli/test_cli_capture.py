@@ -7,7 +7,9 @@ import pytest
 
 from support.cli import Cli
 from support.connectors import ConnectorServer
+from support.copies import Database, describe, problems_of, wait_for_no_problems
 from support.polling import until
+from support.query_api import create
 
 pytestmark = pytest.mark.single
 
@@ -207,3 +209,29 @@ def test_the_stream_and_view_commands_work_on_a_table(server, tmp_path, name):
     finally:
         follower.process.kill()
         follower.process.wait()
+
+
+@pytest.mark.parametrize("kind", ["postgres", "mysql"])
+def test_an_added_table_with_an_oversized_row_is_named_and_stops_no_other(millrace, kind, request, tmp_path):
+    cli, database = Cli(tmp_path, millrace), Database.create(kind, request.getfixturevalue(kind))
+    url, source = url_of(kind, database.config), database.config["database"]
+    database.execute("CREATE TABLE orders (id int PRIMARY KEY)")
+    cli.run("capture", url)
+    create(millrace, "views", "total", "SELECT count(*) AS n FROM orders")
+    # JSON needs six bytes for each of these characters.
+    text_type, character = ("text", "chr(1)") if kind == "postgres" else ("longtext", "char(1)")
+    database.execute(f"CREATE TABLE files (id int PRIMARY KEY, body {text_type})",
+                     "INSERT INTO files VALUES " + ", ".join(f"({key}, 'small')" for key in range(7000)),
+                     f"INSERT INTO files VALUES (7000, repeat({character}, 6000000))")
+    error = cli.run("capture", url, "files", code=1).error
+    database.execute("INSERT INTO orders VALUES (1)")
+    until(lambda: rows(cli, "orders"), lambda: describe(millrace, source))
+    assert rows(cli, "total", "--fresh") == [{"n": 1}]
+    assert '{"id":7000}' in error and "The other tables continue" in error
+    assert [problem["kind"] for problem in problems_of(millrace, source)] == ["copy_differs"]
+    assert millrace.get("/v1/streams/files/table").json["loading"] is True
+
+    database.execute("DELETE FROM files WHERE id < 6999", "UPDATE files SET body = 'link' WHERE id = 7000")
+    cli.run("capture", url, "files")
+    assert sorted((row["id"], row["body"]) for row in rows(cli, "files")) == [(6999, "small"), (7000, "link")]
+    wait_for_no_problems(millrace, source)

@@ -3,8 +3,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Protocol
+from dataclasses import asdict
+from typing import Any, Protocol, TypeVar
 
+from .admissions import REFUSED, Admissions, Probe, StreamRefused
 from .marks import Marks, Name
 from .protocol import ConfigError, Output, RefreshRequired, gap_time_ms
 from .values import decode, json_text
@@ -18,10 +20,10 @@ ROW_LIMIT_BYTES_MIN = 1024
 KEY_BYTES_MAX = 16 << 10  # more than the JSON of a key that a database can index
 ENVELOPE_BYTES = 256  # allowance for what a host adds to a record besides its key
 REREAD_PAUSE_SECONDS_MIN = 1.0
-ROW_SKIPPED, KEY_CHANGED = "row_skipped", "key_changed"
-REFUSED = "refused"
-"""The `snapshot` in the state of a stream that could not be added. Such a state only reports the reason."""
+ROW_SKIPPED, KEY_CHANGED, COPIED_AGAIN = "row_skipped", "key_changed", "copied_again"
 UNREPAIRABLE_GAPS = {ROW_SKIPPED, KEY_CHANGED}
+TOLERATED_GAPS = {ROW_SKIPPED, COPIED_AGAIN}
+"""The kinds of gaps that never fail a run."""
 REFRESH_STEPS = "call :reset, after setting 'mirror' on streams that are not tables"
 
 
@@ -44,9 +46,14 @@ def change_fields(lsn: int, updated_at: str, is_deleted: bool = False) -> str:
 
 
 def config_for_run(config: Mapping[str, Any], catalog: Mapping[str, Any]) -> dict[str, Any]:
-    """Turns off `follow` during a refresh, because the host deletes the missing keys only when the run has ended."""
-    is_refresh = any((stream.get("millrace") or {}).get("refresh") for stream in catalog["streams"])
-    return {**config, "follow": config["follow"] and not is_refresh}
+    """Adds the host's limit on the size of a record, if it has one, and turns off `follow` during a refresh.
+
+    The host deletes the keys that a refresh lacks only when the run has ended.
+    """
+    extensions = [stream.get("millrace") or {} for stream in catalog["streams"]]
+    limits = [one["record_bytes_max"] for one in extensions if "record_bytes_max" in one]
+    return {**config, "follow": config["follow"] and not any(one.get("refresh") for one in extensions),
+            "host_record_bytes_max": min(limits, default=None)}
 
 
 def global_state(states: list[dict[str, Any]]) -> dict[str, Any]:
@@ -72,6 +79,9 @@ class SourceTable(Protocol):
     def key(self) -> Sequence[str]: ...
 
 
+Table = TypeVar("Table", bound=SourceTable)
+
+
 class RowSender:
     """Sends rows as records, and applies the settings `row_bytes_max` and `on_oversized_row`."""
 
@@ -81,7 +91,12 @@ class RowSender:
         self._row_bytes_max: int = config["row_bytes_max"]
         if self._row_bytes_max < ROW_LIMIT_BYTES_MIN:
             raise ConfigError(f"'row_bytes_max' is {self._row_bytes_max}, but must be at least {ROW_LIMIT_BYTES_MIN}")
+        self._limit_title, self._remedy = "the 'row_bytes_max'", "raise the limit if the host allows more"
+        if (host_bytes_max := config.get("host_record_bytes_max")) and host_bytes_max < self._row_bytes_max:
+            self._row_bytes_max, self._limit_title = host_bytes_max, "the host's limit"
+            self._remedy = "raise that limit. In a Millrace cluster, increase max_payload on every NATS server"
         self._unchecked_bytes_max = self._row_bytes_max - KEY_BYTES_MAX
+        self._sent_streams: set[Name] = set()
         self._records = self._bytes = 0
         self._has_sent_gap = False
 
@@ -89,6 +104,7 @@ class RowSender:
         """Sends the JSON object `data`. Raises ConfigError if it is oversized and may not be skipped."""
         if self.admits(table, data):
             self._output.record(table.name, data, table.schema, emitted_at)
+            self._sent_streams.add((table.schema, table.name))
             self._records += 1
             self._bytes += len(data)
 
@@ -98,6 +114,7 @@ class RowSender:
             objects = [data for data in objects if self.admits(table, data)]
         if objects:
             self._output.records(table.name, objects, table.schema, emitted_at)
+            self._sent_streams.add((table.schema, table.name))
             self._records += len(objects)
             self._bytes += sum(map(len, objects))
 
@@ -107,6 +124,11 @@ class RowSender:
         if not self._has_sent_gap:
             self._has_sent_gap = True
             self._output.gap(f"{message}.", gap_time_ms())
+
+    def verify_sizes(self, table: SourceTable, objects: list[bytes]) -> None:
+        """Raises ConfigError if `records` would, but sends and reports nothing."""
+        for data in [] if self._skips_oversized else objects:
+            self.admits(table, data)
 
     def admits(self, table: SourceTable, data: bytes) -> bool:
         """Whether `record` would send `data`. Reports an oversized row in the same way."""
@@ -118,9 +140,9 @@ class RowSender:
         if size <= self._row_bytes_max:
             return True
         subject = f"The row {key[:500]} of {table.title}" if table.key else f"A row of {table.title}, which has no key,"
-        text = f"{subject} needs {size} bytes, which exceeds the 'row_bytes_max' of {self._row_bytes_max}"
+        text = f"{subject} needs {size} bytes, which exceeds {self._limit_title} of {self._row_bytes_max}"
         if not self._skips_oversized:
-            raise ConfigError(f"{text}. Set 'on_oversized_row' to 'skip', or raise the limit if the host allows more")
+            raise ConfigError(f"{text}. Set 'on_oversized_row' to 'skip', or {self._remedy}")
         self.gap(table, ROW_SKIPPED, f"{text}, so the row was skipped")
         return False
 
@@ -142,8 +164,12 @@ class Checkpoints(RowSender):
     def __init__(self, states: list[dict[str, Any]], config: Mapping[str, Any], output: Output, marks: Marks) -> None:
         super().__init__(config, output)
         self.saved_position: dict[str, Any] = global_state(states).get("shared_state") or {}
-        self.saved_streams = {name: state for name, state in saved_stream_states(states).items()
-                              if state.get("snapshot") != REFUSED}
+        saved = saved_stream_states(states)
+        self.saved_streams = {name: state for name, state in saved.items() if state.get("snapshot") != REFUSED}
+        self.admissions = Admissions(saved, [self._row_bytes_max, self._skips_oversized], output)
+        self._admitted: set[Name] = set()
+        self.has_new_refusal = False
+        """Whether a stream was refused and `drop_refused` has yet to be called."""
         self._gaps: dict[tuple[str, str], dict[str, str]] = {
             name: dict(state.get("gaps", {})) for name, state in self.saved_streams.items()}
         self._gap_times_ms: dict[tuple[str, str], dict[str, int]] = {
@@ -159,6 +185,55 @@ class Checkpoints(RowSender):
         self.marks = marks
         self.outdated: set[Name] = set()
         """The streams that wait for a new snapshot. Their changes are still sent."""
+
+    def admit(self, tables: Sequence[Table], probe: Callable[[Table], Probe]) -> list[Table]:
+        """Returns the tables to read in this run, which are all of them if each one would be left out."""
+        for table in tables:
+            self.admissions.enter((table.schema, table.name))
+        admitted = [table for table in tables if (table.schema, table.name) in self.marks.refreshed
+                    or self.admissions.may_start((table.schema, table.name), table.title, probe(table))] or list(tables)
+        for table in admitted:
+            name = table.schema, table.name
+            self._admitted.add(name)
+            self.admissions.admit(name)
+            admission = self.admissions.get(name)
+            if admission and admission.has_records and name not in self.saved_streams.keys() | self.marks.requested:
+                self.gap(table, COPIED_AGAIN, f"{table.title} is copied again after an incomplete snapshot. Its earlier"
+                                              " records remain, and no deletes are sent for rows that were removed in"
+                                              " the meantime")
+        return admitted
+
+    def is_new(self, table: SourceTable) -> bool:
+        """Whether the stream has yet to complete its first snapshot."""
+        return self.admissions.get((table.schema, table.name)) is not None
+
+    def is_refused(self, table: SourceTable) -> bool:
+        return self.admissions.is_refused((table.schema, table.name))
+
+    def refuse(self, table: SourceTable, error: ConfigError, key: Sequence[str] = ()) -> None:
+        """Leaves out a new stream whose rows after `key` cannot be sent. The caller sends no more of its records, and
+        raises StreamRefused at the end of the current transaction.
+
+        Raises `error` instead if the stream is not new or is the only one, or if the host would delete its other rows.
+        """
+        name = table.schema, table.name
+        if not self.is_new(table) or self._admitted == {name} or name in self.marks.refreshed:
+            raise error
+        self.admissions.fail(name, table.title, error, table.key, key)
+        self._admitted.discard(name)
+        self.has_new_refusal = True
+
+    def drop_refused(self) -> None:
+        """Sends a state without the progress of the refused streams. Their snapshots stay incomplete in the host."""
+        for name in self.admissions.refused:
+            self.forget_stream(name)
+            self.outdated.discard(name)
+            self.marks.open.discard(name)
+        self.has_new_refusal = False
+        self.send()
+
+    def forget_stream(self, name: Name) -> None:
+        raise NotImplementedError
 
     def resume(self, table: SourceTable) -> None:
         """Takes over the unfinished snapshot and the gaps in a stream's saved state."""
@@ -255,17 +330,28 @@ class Checkpoints(RowSender):
 
     def send(self) -> None:
         """Sends a state that covers all earlier records. Then raises ConfigError if `on_gap` forbids continuing."""
-        streams, failures = [], []
+        for sent in self._sent_streams:
+            if admission := self.admissions.get(sent):
+                admission.has_records = True
+        self._sent_streams.clear()
+        states, failures = {}, []
         for (schema, name), state in self.stream_states():
             if gaps := self._gaps.get((schema, name)):
                 times = self._gap_times_ms[schema, name]
                 state.update(gaps=gaps, gap_times=times, gap_at=max(times.values()))
-                failures += [message for kind, message in gaps.items() if kind != ROW_SKIPPED]
+                failures += [message for kind, message in gaps.items() if kind not in TOLERATED_GAPS]
             if (schema, name) in self.outdated:
                 state["snapshot"] = "outdated"
             if (schema, name) in self.marks.open:
                 state["mark"] = "repair" if (schema, name) in self._repairing else "snapshot"
-            streams.append({"stream_descriptor": {"name": name, "namespace": schema}, "stream_state": state})
+            if admission := self.admissions.get((schema, name)):
+                if state["snapshot"] == "complete" and "mark" not in state:
+                    self.admissions.complete((schema, name))
+                else:
+                    state["admission"] = asdict(admission)
+            states[schema, name] = state
+        streams = [{"stream_descriptor": {"name": name, "namespace": schema}, "stream_state": state}
+                   for (schema, name), state in [*states.items(), *self.admissions.refused_states(states)]]
         self.marks.flush()
         self._output.state({"type": "GLOBAL", "sourceStats": {"recordCount": float(self._records)},
                             "global": {"shared_state": self.position_state(), "stream_states": streams}})
@@ -301,6 +387,8 @@ def send_changes(reader: Log, changes: Decoder, progress: Checkpoints, end: floa
             changes.take(*message)
         if changes.is_in_transaction:
             continue
+        if progress.has_new_refusal:
+            raise StreamRefused
         if message is None:
             progress.lsn = max(progress.lsn, reader.position)
         now = time.monotonic()

@@ -49,6 +49,9 @@ class Marks:
         self.requested = set(self._keys)
         self._filled = {(table.schema, table.name) for configured, table in streams
                         if (configured.get("millrace") or {}).get("fills_unchanged")}
+        self.refreshed = {(table.schema, table.name) for configured, table in streams
+                          if (configured.get("millrace") or {}).get("refresh")}
+        """The streams from which the host deletes every row that a successful run has not sent."""
         self.is_host_ahead = any((configured.get("millrace") or {}).get("ahead") for configured, _ in streams)
         """Whether the host has records from after the saved state."""
         self.open: set[Name] = set()

@@ -6,13 +6,14 @@ import sys
 from typing import Any
 
 from .. import protocol
-from ..cdc import RowSender, config_for_run
-from ..marks import Marks
-from ..mysql import Config, explained
+from ..admissions import is_new
+from ..cdc import RowSender, config_for_run, saved_stream_states
+from ..marks import Marks, Name
+from ..mysql import Config, Connection, explained, quote
 from ..protocol import ConfigError, Connector, Output
 from . import cascades, server, snapshot
 from .capture import Capture
-from .tables import readable_tables, require_table
+from .tables import readable_tables, require_capturable, require_table
 from .wire import connect
 
 
@@ -37,18 +38,42 @@ class SourceMySQL(Connector):
             return [table.stream() for table in tables]
 
     def read(self, config: Config, catalog: dict[str, Any], state: list[Any], output: Output) -> None:
-        with explained(config), connect(config) as connection:
-            streams = [(require_table(connection, one["stream"].get("namespace") or config["database"],
-                                      one["stream"]["name"]), one["sync_mode"]) for one in catalog["streams"]]
-            for table, mode in streams:
-                output.stream_status(table.name, table.schema, "STARTED")
-                if mode == "full_refresh":
-                    snapshot.read_all(connection, table, RowSender(config, output))
-            if captured := [table for table, mode in streams if mode != "full_refresh"]:
-                marks = Marks(zip(catalog["streams"], (table for table, _ in streams)), output)
-                Capture(connection, config_for_run(config, catalog), captured, state, output, marks).run()
-            for table, _ in streams:
+        config = config_for_run(config, catalog)
+        with explained(config):
+            with connect(config) as connection:
+                refusals = refuse_new_streams(connection, config, catalog, state)
+                streams = [(one, require_table(connection, *name_of(one, config)))
+                           for one in catalog["streams"] if name_of(one, config) not in refusals]
+                for configured, table in streams:
+                    output.stream_status(table.name, table.schema, "STARTED")
+                    if configured["sync_mode"] == "full_refresh":
+                        snapshot.read_all(connection, table, RowSender(config, output))
+                if captured := [table for configured, table in streams if configured["sync_mode"] != "full_refresh"]:
+                    server.verify(connection, config, captured, [text for table in captured for text in table.problems])
+            if captured:
+                Capture(config, captured, state, output, Marks(streams, output), refusals).run()
+            for _, table in streams:
                 output.stream_status(table.name, table.schema, "COMPLETE")
+
+
+def name_of(configured: dict[str, Any], config: Config) -> Name:
+    return configured["stream"].get("namespace") or config["database"], configured["stream"]["name"]
+
+
+def refuse_new_streams(connection: Connection, config: Config, catalog: dict[str, Any], state: list[Any]
+                       ) -> dict[Name, str]:
+    """The new streams that cannot be captured. Empty if no stream would remain, so that the run fails."""
+    saved, refusals = saved_stream_states(state), {}
+    captured = [configured for configured in catalog["streams"] if configured["sync_mode"] != "full_refresh"]
+    for configured in captured:
+        name = name_of(configured, config)
+        # After a refresh, the host deletes every row that the run has not sent.
+        if (name not in saved or is_new(saved[name])) and not (configured.get("millrace") or {}).get("refresh"):
+            try:
+                require_capturable(connection, *name)
+            except ConfigError as error:
+                refusals[name] = f"The table {quote(*name)} is not captured. {error}"
+    return refusals if len(refusals) < len(captured) else {}
 
 
 def main() -> None:

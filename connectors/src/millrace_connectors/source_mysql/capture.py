@@ -1,20 +1,22 @@
 """One run of change data capture, which alternates between snapshots and the binary log."""
 from __future__ import annotations
 
+import contextlib
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
+from ..admissions import RETRY_SECONDS_MIN, Probe, StreamRefused
 from ..cdc import send_changes
-from ..marks import Marks
-from ..mysql import Config, Connection, query
-from ..protocol import Output
+from ..marks import Marks, Name
+from ..mysql import Config, Connection, query, quote
+from ..protocol import ConfigError, Output
 from . import server, snapshot, wire
 from .binlog import LogReader
 from .changes import Changes
 from .progress import Progress
-from .tables import Table, load_table, require_table
+from .tables import Table, load_table, require_capturable
 
 SLICE_SECONDS = 2.0
 REREAD_TIME_SHARE = 0.2
@@ -32,17 +34,37 @@ class Capture:
     one. If a gap interrupts the slices, the next attempt reads the table in one piece, which no gap can interrupt.
     """
 
-    def __init__(self, connection: Connection, config: Config, tables: list[Table], states: list[Any], output: Output,
-                 marks: Marks) -> None:
-        server.verify(connection, config, tables, [problem for table in tables for problem in table.problems])
-        self._connection, self._config, self._tables, self._output = connection, config, tables, output
-        self._progress = Progress(states, config, output, marks, tables)
+    _connection: Connection
+
+    def __init__(self, config: Config, tables: list[Table], states: list[Any], output: Output, marks: Marks,
+                 refusals: dict[Name, str]) -> None:
+        """`refusals` has a message for each stream that is left out."""
+        self._config, self._output = config, output
+        progress = self._progress = Progress(states, config, output, marks)
+        for name, message in refusals.items():
+            progress.admissions.refuse(name, message)
+        self._tables = progress.admit(tables, lambda table: self._probe((table.schema, table.name)))
+        progress.open_streams(self._tables)
+        self._next_admission_at = time.monotonic() + RETRY_SECONDS_MIN
+        self._can_add_table = False
         self._changes: Changes | None = None
         self._sliced: set[str] = set()
         self._absent_since: dict[str, float] = {}
         self._next_lock_at = 0.0
 
     def run(self) -> None:
+        while True:
+            try:
+                # Each attempt has its own connection, because a refusal can leave the rest of a table unread.
+                with wire.connect(self._config) as self._connection:
+                    return self._read()
+            except StreamRefused:
+                self._tables = [table for table in self._tables if not self._progress.is_refused(table)]
+                self._changes = None
+                self._progress.drop_refused()
+
+    def _read(self) -> None:
+        """Continues from any state that this run has sent."""
         progress, follows = self._progress, self._config["follow"]
         for table in self._tables:
             progress.marks.declare(table)
@@ -59,6 +81,8 @@ class Capture:
                     self._reread()
                 return
             self._follow_until_reread()
+            if self._can_add_table:
+                return  # the next run adds it
             self._reread()
 
     def _follow_until_reread(self) -> None:
@@ -68,7 +92,27 @@ class Capture:
             return (has_unfinished or self._progress.is_reread_due) and time.monotonic() >= self._next_lock_at
 
         if not is_due():
-            self._read_log(math.inf, is_due)
+            self._read_log(math.inf, lambda: is_due() or self._poll_refused())
+
+    def _poll_refused(self) -> bool:
+        """Whether a refused table can now be captured. Checks the tables only every few seconds."""
+        if time.monotonic() >= self._next_admission_at:
+            admissions = self._progress.admissions
+            for name in admissions.refused:
+                with contextlib.suppress(ConfigError):
+                    if admissions.may_start(name, quote(*name), self._probe(name)):
+                        require_capturable(self._connection, *name)
+                        self._can_add_table = True
+            self._next_admission_at = time.monotonic() + RETRY_SECONDS_MIN
+        return self._can_add_table
+
+    def _probe(self, name: Name) -> Probe:
+        def verify(key_columns: Sequence[str], key: Sequence[str]) -> None:
+            with wire.connect(self._config) as connection:
+                table = require_capturable(connection, *name)
+                snapshot.verify_rows(connection, table, key if table.key == key_columns else [], self._progress)
+
+        return verify
 
     def _unfinished(self) -> list[Table]:
         return [table for table in self._tables if self._progress.needs_snapshot(table)]
@@ -105,13 +149,13 @@ class Capture:
         absent_seconds = time.monotonic() - self._absent_since.setdefault(table.title, time.monotonic())
         if self._config["follow"] and self._progress.repairs(table) and absent_seconds < ABSENT_SECONDS_MAX:
             return False
-        return bool(require_table(self._connection, table.schema, table.name))
+        return bool(snapshot.reload(self._connection, table, self._progress))
 
     def _copy_slice(self, tables: list[Table], restarted: set[str]) -> None:
         """All tables share one transaction, so that a view of several can publish while cascades continue."""
         connection, progress = self._connection, self._progress
         position = snapshot.begin(connection, self._config, tables, progress)
-        tables = [require_table(connection, table.schema, table.name) for table in tables]
+        tables = [snapshot.reload(connection, table, progress) for table in tables]
         query(connection, "SAVEPOINT locked")
         self._read_log(position.lsn)
         query(connection, "ROLLBACK TO locked")  # releases the metadata locks of the other tables

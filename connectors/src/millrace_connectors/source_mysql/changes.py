@@ -109,8 +109,8 @@ class Changes:
         """Loads the current definition. A dropped table keeps its last one, because its DROP is still to be read."""
         table = self._tables[name]
         table = self._tables[name] = load_table(self._connection, table.schema, table.name) or table
-        if table.problems:
-            raise ConfigError(" ".join(table.problems))
+        if table.problems and not self._progress.is_refused(table):
+            self._progress.refuse(table, ConfigError(" ".join(table.problems)))
         self._formats.pop(name, None)
         self._progress.marks.declare(table)
         causes = cascades.causes(self._connection, table)
@@ -152,7 +152,12 @@ class Changes:
 
     def _record(self, table: Table, row: Row, lsn: int, is_deleted: bool) -> None:
         members = ",".join([f"{values.string(name)}:{value}" for name, value in row.items()])
-        self._progress.record(table, values.encode("{" + members + change_fields(lsn, self._committed_at, is_deleted)))
+        data = values.encode("{" + members + change_fields(lsn, self._committed_at, is_deleted))
+        try:
+            if not self._progress.is_refused(table):
+                self._progress.record(table, data)
+        except ConfigError as error:
+            self._progress.refuse(table, error)
 
     def _format(self, table_map: TableMap) -> RowFormat:
         name, description = table_map

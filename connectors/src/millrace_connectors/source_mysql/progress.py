@@ -5,9 +5,6 @@ from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Literal
 
 from ..cdc import KEY_CHANGED, Checkpoints
-from ..marks import Marks
-from ..mysql import Config
-from ..protocol import Output
 from .binlog import Position
 from .tables import Table
 
@@ -32,8 +29,8 @@ class Progress(Checkpoints):
 
     fails_by_default = True
 
-    def __init__(self, states: list[Any], config: Config, output: Output, marks: Marks, tables: list[Table]) -> None:
-        super().__init__(states, config, output, marks)
+    def open_streams(self, tables: list[Table]) -> None:
+        """Resumes or starts the streams of `tables`, and forgets all others. Sets the position."""
         self.streams = {
             (table.schema, table.name): StreamProgress(*(state[one.name] for one in fields(StreamProgress)))
             for table in tables if (state := self.saved_streams.get((table.schema, table.name)))}
@@ -68,6 +65,9 @@ class Progress(Checkpoints):
             self.gap(table, KEY_CHANGED, f"The key of {table.title} changed from ({stream.key_signature}) to"
                                          f" ({table.key_signature})")
             stream.key_signature, stream.last_key = table.key_signature, []
+
+    def forget_stream(self, name: tuple[str, str]) -> None:
+        self.streams.pop(name, None)
 
     def position_state(self) -> dict[str, Any]:
         return {**self.position._asdict(), "file_identity": self.file_identity, "commit_lsn": self.commit_lsn,

@@ -1,6 +1,7 @@
 """Copies tables from a transaction whose view corresponds to an exact position in the binary log."""
 from __future__ import annotations
 
+import contextlib
 import datetime
 import decimal
 import math
@@ -10,9 +11,10 @@ from collections.abc import Iterator, Sequence
 import pymysql
 from pymysql.constants import ER
 
+from ..admissions import StreamRefused
 from ..cdc import RowSender, change_fields
 from ..mysql import Config, Connection, error_code, is_mariadb, query, quote
-from ..protocol import TransientError
+from ..protocol import ConfigError, TransientError
 from . import server, values, wire
 from .binlog import Position
 from .progress import Progress, StreamProgress
@@ -99,7 +101,7 @@ def copy_at(position: Position, connection: Connection, config: Config, tables: 
     progress.send()  # before any record, so that a host that keeps records also gets their deletes
     query(connection, "SAVEPOINT unlocked")
     for table in tables:
-        table = require_table(connection, table.schema, table.name)
+        table = reload(connection, table, progress)
         progress.adopt_key(table)
         progress.marks.declare(table)
         if not table.key:
@@ -109,21 +111,33 @@ def copy_at(position: Position, connection: Connection, config: Config, tables: 
     query(connection, "COMMIT")
 
 
+def reload(connection: Connection, table: Table, progress: Progress) -> Table:
+    """Returns the current definition of `table`. Raises StreamRefused if the stream is new and its table is gone."""
+    try:
+        return require_table(connection, table.schema, table.name)
+    except ConfigError as error:
+        progress.refuse(table, error)
+        raise StreamRefused from error
+
+
 def copy_table(connection: Connection, table: Table, progress: Progress, deadline: float = math.inf) -> None:
-    """Sends the rows after the stream's last key. Stops soon after `deadline` if the snapshot can continue later."""
+    """Sends the rows after the stream's last key. Stops soon after `deadline` if the snapshot can continue later.
+
+    Raises StreamRefused if the stream is new and a row cannot be sent. The connection is then unusable.
+    """
     progress.marks.verify_key(table)
     stream = progress[table]
     now = datetime.datetime.now(datetime.timezone.utc)
     emitted_at, ending = int(now.timestamp() * 1000), change_fields(stream.lsn, now.isoformat())
     is_sliced = table.is_resumable and deadline < math.inf
     while stream.snapshot == "running":
-        clauses, count = "", 0
-        if table.is_resumable:
-            where = after_key(table, stream.last_key)
-            clauses = f"FORCE INDEX (PRIMARY) WHERE {where} ORDER BY {', '.join(map(quote, table.key))}"
+        clauses, count = clauses_after(table, stream.last_key), 0
         for records, last_key in read_rows(connection, table, clauses + f" LIMIT {SLICE_ROWS}" * is_sliced, ending):
-            for record in records:
-                progress.record(table, record, emitted_at)
+            try:
+                progress.records(table, records, emitted_at)
+            except ConfigError as error:
+                progress.refuse(table, error, stream.last_key)
+                raise StreamRefused from error
             count, stream.last_key = count + len(records), last_key
             if table.key and progress.is_due:
                 progress.send()
@@ -134,6 +148,16 @@ def copy_table(connection: Connection, table: Table, progress: Progress, deadlin
     progress.send()
 
 
+def verify_rows(connection: Connection, table: Table, key: Sequence[str], progress: Progress) -> None:
+    """Raises ConfigError if the slice after `key` cannot be sent. A table whose snapshot cannot resume is one slice."""
+    # The log position is not known yet, so the records have the longest one.
+    ending = change_fields(1 << 63, datetime.datetime.now(datetime.timezone.utc).isoformat())
+    with contextlib.suppress(ValueError, decimal.InvalidOperation):  # `key` does not fit a key whose type has changed
+        clauses = clauses_after(table, key) + f" LIMIT {SLICE_ROWS}" * table.is_resumable
+        for records, _ in read_rows(connection, table, clauses, ending):
+            progress.verify_sizes(table, records)
+
+
 def read_all(connection: Connection, table: Table, sender: RowSender) -> None:
     """Sends all rows for a full refresh."""
     query(connection, BEGIN)
@@ -141,6 +165,13 @@ def read_all(connection: Connection, table: Table, sender: RowSender) -> None:
         for record in records:
             sender.record(table, record)
     query(connection, "COMMIT")
+
+
+def clauses_after(table: Table, key: Sequence[str]) -> str:
+    """The clauses that select the rows after `key` in order, or all rows if the table's snapshot cannot resume."""
+    if not table.is_resumable:
+        return ""
+    return f"FORCE INDEX (PRIMARY) WHERE {after_key(table, key)} ORDER BY {', '.join(map(quote, table.key))}"
 
 
 def after_key(table: Table, key: Sequence[str]) -> str:

@@ -125,6 +125,14 @@ def require_table(connection: Connection, schema: str, name: str) -> Table:
                       " or remove the stream")
 
 
+def require_capturable(connection: Connection, schema: str, name: str) -> Table:
+    """Like `require_table`, but also raises ConfigError if the table's changes cannot be captured."""
+    table = require_table(connection, schema, name)
+    if table.problems:
+        raise ConfigError(" ".join(table.problems))
+    return table
+
+
 def readable_tables(connection: Connection) -> tuple[list[Table], list[str]]:
     """The readable tables of the connection's database, and a warning for each other table."""
     tables, warnings = [], []

@@ -6,7 +6,8 @@ import pathlib
 import sys
 
 from .. import protocol
-from ..cdc import REFUSED, RowSender, config_for_run, saved_stream_states
+from ..admissions import is_new
+from ..cdc import RowSender, config_for_run, saved_stream_states
 from ..marks import Marks
 from ..protocol import CheckResult, ConfigError, Connector, Output
 from . import admission, history, problems, replication
@@ -90,7 +91,7 @@ class SourcePostgres(Connector):
             return streams
 
     def read(self, config: dict, catalog: dict, state: list, output: Output) -> None:
-        config = complete(config)
+        config = config_for_run(complete(config), catalog)
         with explained(config):
             with connect(config) as connection:
                 refusals = refuse_new_streams(connection, config, catalog, state)
@@ -112,8 +113,7 @@ class SourcePostgres(Connector):
                 # Only a new run advances the slot without confirmations, or repeats a full refresh.
                 must_end = not confirmations.is_enabled or len(captured) < len(streams)
                 config.setdefault("follow_minutes_max", FOLLOW_MINUTES_DEFAULT if must_end else math.inf)
-                capture(config_for_run(config, catalog), captured, state, output, Marks(streams, output),
-                        confirmations, refusals)
+                capture(config, captured, state, output, Marks(streams, output), confirmations, refusals)
             for _, table in streams:
                 output.stream_status(table.name, table.schema, "COMPLETE")
 
@@ -127,10 +127,10 @@ def name_of(configured: dict) -> admission.StreamName:
 
 
 def refuse_new_streams(connection, config: dict, catalog: dict, state: list) -> dict[admission.StreamName, str]:
-    """The streams without a state that cannot be captured. Empty if no stream would remain, so that the run fails."""
+    """The new streams that cannot be captured. Empty if no stream would remain, so that the run fails."""
     if config["replication"]["method"] != "cdc":
         return {}
-    started = {name for (schema, table), saved in saved_stream_states(state).items() if saved["snapshot"] != REFUSED
+    started = {name for (schema, table), saved in saved_stream_states(state).items() if not is_new(saved)
                for name in ((schema, table), (None, table))}
     captured = [configured for configured in catalog["streams"] if configured["sync_mode"] == "incremental"]
     # After a refresh, the host deletes every row that the run has not sent.

@@ -59,6 +59,13 @@ def key_obstacle(catalog: Catalog, table: Table) -> str:
 
 def refusals(connection: Connection, config: dict[str, Any], names: Collection[StreamName]) -> dict[StreamName, str]:
     """A message for each of the streams `names` that cannot be captured now."""
+    return {name: f"The table {quote(*filter(None, name))} is not captured. {reason}"
+            for name, reason in stream_obstacles(connection, config, names).items()}
+
+
+def stream_obstacles(connection: Connection, config: dict[str, Any], names: Collection[StreamName]
+                     ) -> dict[StreamName, str]:
+    """The reason and the remedy for each of the streams `names` that cannot be captured now."""
     if not names:
         return {}
     available = load_tables(connection, config)
@@ -71,5 +78,4 @@ def refusals(connection: Connection, config: dict[str, Any], names: Collection[S
     catalog = Catalog(connection, config["replication"]["publication"], [table.oid for table in tables.values()])
     found = obstacles(connection, config, catalog, tables.values())
     reasons.update({name: found[table.oid] for name, table in tables.items() if table.oid in found})
-    return {name: f"The table {quote(*filter(None, name))} is not captured. {reason}"
-            for name, reason in reasons.items()}
+    return reasons

@@ -3,8 +3,9 @@ from __future__ import annotations
 
 import math
 import time
-from typing import Callable
+from typing import Callable, Sequence
 
+from ..admissions import Probe, StreamRefused
 from ..cdc import KEY_CHANGED, send_changes
 from ..marks import Marks
 from ..protocol import ConfigError, Output, TransientError
@@ -17,7 +18,7 @@ from .log import LogReader
 from .parameters import pinned
 from .problems import describe, omissions, publication_warnings, stream_warnings
 from .progress import UNCONFIRMED_BYTES_MAX, Progress
-from .snapshot import copy_table
+from .snapshot import copy_table, verify_rows
 from .tables import Table
 
 POLL_SECONDS_MIN = 2.0
@@ -41,7 +42,8 @@ def capture(config: dict, tables: list[Table], states: list, output: Output, mar
         replication.check_server(connection, config["replication"]["slot"])
         replication.lock(connection, config["replication"]["slot"])
         progress = Progress(states, config, output, marks, confirmations)
-        progress.refuse(refusals)
+        for name, message in refusals.items():
+            progress.admissions.refuse(name, message)
         run = Capture(connection, config, tables, progress, output, confirmations, list(refusals))
         try:
             run.run()
@@ -65,7 +67,9 @@ class Capture:
         self.config = config
         self.progress = progress
         self.output = output
-        self.tables = tables
+        self.tables = progress.admit(tables, self.probe)
+        self.waiting = [table for table in tables if progress.is_refused(table)]
+        """The tables that were refused while they were being read."""
         self.deadline = float("inf")
         self.next_poll = 0.0
         self.log: tuple[LogReader, Changes] | None = None
@@ -78,6 +82,17 @@ class Capture:
             megabytes = replication.follow_megabytes(self.connection, self.config["follow_megabytes_max"])
             follow_end = self.progress.lsn + (megabytes << 20)
         self.progress.send()  # before any record, so that a host that keeps records also gets their deletes
+        while True:
+            try:
+                return self.read(follow_end)
+            except StreamRefused:
+                self.close_log()
+                self.waiting += filter(self.progress.is_refused, self.tables)
+                self.tables = [table for table in self.tables if not self.progress.is_refused(table)]
+                self.progress.drop_refused()
+
+    def read(self, follow_end: float) -> None:
+        """Continues from any state that this run has sent."""
         # A following run alternates between marked snapshots and the WAL, so that the other tables stay current and
         # the slot advances.
         alternating = self.progress.marks.open if self.config["follow"] and self.confirmations.is_enabled else set()
@@ -136,6 +151,25 @@ class Capture:
             if not self.config["allow_partial_tables"] and (omitted := omissions(self.catalog, table)):
                 self.output.warn_once(f"The stream {table.title} lacks {omitted}")
         self.next_poll = started + max(POLL_SECONDS_MIN, (time.monotonic() - started) / POLL_TIME_SHARE)
+
+    def refuse_changed_tables(self) -> None:
+        """Raises StreamRefused if DDL has made it impossible to capture a new table."""
+        new = {(table.schema, table.name): table for table in self.tables if self.progress.is_new(table)}
+        obstacles = admission.stream_obstacles(self.connection, self.config, new)
+        for name, reason in obstacles.items():
+            self.progress.refuse(new[name], ConfigError(reason))
+        if obstacles:
+            raise StreamRefused
+
+    def probe(self, table: Table) -> Probe:
+        def verify(key_columns: Sequence[str], key: Sequence[str]) -> None:
+            name = table.schema, table.name
+            if reason := admission.stream_obstacles(self.connection, self.config, [name]).get(name):
+                raise ConfigError(reason)
+            [current], _ = publication.load(self.connection, self.config, [table])
+            verify_rows(self.connection, current, key if current.key == key_columns else [], self.progress)
+
+        return verify
 
     def prepare(self) -> None:
         """Prepares the publication and the slot, and starts new streams. Raises ConfigError if changes were lost."""
@@ -268,7 +302,11 @@ class Capture:
         if time.monotonic() < self.next_poll:
             return False
         before = self.catalog.publication
-        self.inspect()
+        try:
+            self.inspect()
+        except ConfigError:
+            self.refuse_changed_tables()
+            raise
         if self.catalog.publication.oid != before.oid:
             raise TransientError(f"The publication {before.title} was dropped; the next run will copy all tables again")
         unpublished = [table for table in self.tables if not self.fingerprints[table.oid].membership]
@@ -277,8 +315,12 @@ class Capture:
             self.output.warn_once(f"{table.title} was removed from the publication {before.title}, so its changes are"
                                   " missing. The table will be copied again when it is added back, or by the next run")
         refusals = admission.refusals(self.connection, self.config, self.refused)
-        self.progress.refuse(refusals)
-        if len(refusals) < len(self.refused):
+        admissions = self.progress.admissions
+        for name, message in refusals.items():
+            admissions.refuse(name, message)
+        if len(refusals) < len(self.refused) or (self.config["follow"] and not self.is_over and any(
+                admissions.may_start((table.schema, table.name), table.title, self.probe(table))
+                for table in self.waiting)):
             self.deadline = 0.0  # the next run adds the table
         return bool(self.changed_tables())
 

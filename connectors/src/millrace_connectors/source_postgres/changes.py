@@ -4,7 +4,7 @@ from __future__ import annotations
 import time
 
 from ..cdc import change_fields
-from ..protocol import Output, TransientError
+from ..protocol import ConfigError, Output, TransientError
 from . import publication
 from .catalog import quote
 from .deferred import DeferredRows
@@ -71,17 +71,24 @@ class Changes:
         message = decode(data)
         if isinstance(message, Change):
             table = self._tables.get(message.relation)
-            if self._last_relation:
-                self._check_origin(table, message.relation)
-            if table and not self._is_seen(table):
-                self._change(self._rows.get(table.oid) or self._row(table), message, lsn)
-                self._precedes_copy |= self._awaits_copy(table)
+            try:
+                if self._last_relation:
+                    self._check_origin(table, message.relation)
+                if table and not self._is_seen(table):
+                    self._change(self._rows.get(table.oid) or self._row(table), message, lsn)
+                    self._precedes_copy |= self._awaits_copy(table)
+            except ConfigError as error:
+                self._refuse(self._tables[message.relation], error)
         elif isinstance(message, Begin):
             self._transaction = message
             self.is_in_transaction = True
         elif isinstance(message, Commit):
             for row in list(self._deferred):
-                self._send_deferred(row, self._transaction.commit_lsn)
+                try:
+                    if not self._progress.is_refused(row.table):
+                        self._send_deferred(row, self._transaction.commit_lsn)
+                except ConfigError as error:
+                    self._refuse(row.table, error)
             if self._precedes_copy:
                 self._wait_until_visible()  # otherwise an older version of a row could follow its change
                 self._precedes_copy = False
@@ -97,6 +104,11 @@ class Changes:
         elif isinstance(message, Truncate):
             self._last_relation = None
             self._truncate(message)
+
+    def _refuse(self, table: Table, error: ConfigError) -> None:
+        """Ignores a new stream for the rest of the transaction. Raises `error` for any other stream."""
+        self._progress.refuse(table, error)
+        del self._tables[table.oid]
 
     def _is_seen(self, table: Table) -> bool:
         return self._progress[table].shows(self._transaction.commit_lsn, self._transaction.transaction)

@@ -109,11 +109,16 @@ def explained(config: dict):
 
 @contextlib.contextmanager
 def reading(title: str) -> Iterator[None]:
-    """Adds the name of the table `title` to encoding errors, for which PostgreSQL reports only the bytes."""
+    """Raises ConfigError with the name of the table `title` if a row or a missing privilege prevents reading it."""
     try:
         yield
     except (psycopg.errors.CharacterNotInRepertoire, psycopg.errors.UntranslatableCharacter) as error:
         raise RefreshRequired(f"Cannot read {title}: {error.diag.message_primary}. {ENCODING_ADVICE}") from error
+    except psycopg.errors.ProgramLimitExceeded as error:
+        raise ConfigError(f"Cannot read {title}, because a row exceeds a limit of PostgreSQL, such as 1 GB of JSON:"
+                          f" {error.diag.message_primary}. Shorten or delete the row") from error
+    except psycopg.errors.InsufficientPrivilege as error:
+        raise ConfigError(f"Cannot read {title}: {error.diag.message_primary}. {CONFIG_STATES['42501']}") from error
 
 
 def explain(error: psycopg.Error, config: dict) -> ConnectorError:

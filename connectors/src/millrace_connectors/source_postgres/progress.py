@@ -1,9 +1,9 @@
 """How far a run of change data capture is, as the GLOBAL state that the host stores and hands back."""
 from __future__ import annotations
 
-from ..cdc import REFUSED, Checkpoints, saved_stream_states
+from ..cdc import Checkpoints
 from ..marks import Marks
-from ..protocol import Output, gap_time_ms
+from ..protocol import Output
 from .confirmations import Confirmations
 from .fingerprint import Fingerprint
 from .replication import format_lsn, parse_lsn
@@ -11,7 +11,6 @@ from .tables import Table
 
 UNCONFIRMED_BYTES_MAX = 16 << 20
 """After this much WAL without records, which is one segment by default, a state is sent so that the slot advances."""
-NOT_CAPTURED = "not_captured"
 
 
 class StreamProgress:
@@ -103,8 +102,6 @@ class Progress(Checkpoints):
         self._streams = {name: StreamProgress.from_state(state) for name, state in self.saved_streams.items() if text}
         self._confirmations = confirmations
         self._sent_lsn = self.lsn
-        self._refusals = {name: state for name, state in saved_stream_states(states).items()
-                          if state.get("snapshot") == REFUSED}
 
     def __getitem__(self, table: Table) -> StreamProgress | None:
         return self._streams.get((table.schema, table.name))
@@ -146,15 +143,10 @@ class Progress(Checkpoints):
                 "last_commit": {"lsn": format_lsn(self.last_commit[0]), "transaction": self.last_commit[1]}}
 
     def stream_states(self) -> list:
-        return [*((name, stream.state()) for name, stream in self._streams.items()), *self._refusals.items()]
+        return [(name, stream.state()) for name, stream in self._streams.items()]
 
-    def refuse(self, messages: dict) -> None:
-        """Reports exactly these streams as left out, each with a gap that keeps its time while its message does."""
-        earlier, self._refusals = self._refusals, {}
-        for name, message in messages.items():
-            self._output.warn_once(message)
-            state = {"snapshot": REFUSED, "gaps": {NOT_CAPTURED: message}, "gap_at": gap_time_ms()}
-            self._refusals[name] = earlier[name] if earlier.get(name, {}).get("gaps") == state["gaps"] else state
+    def forget_stream(self, name: tuple[str, str]) -> None:
+        self._streams.pop(name, None)
 
     @property
     def is_due(self) -> bool:

@@ -1,15 +1,19 @@
 """Copies the rows of tables; the server makes the JSON, so that they pass through here at its speed."""
 from __future__ import annotations
 
+import contextlib
 import csv
 import datetime
 import math
 import time
-from typing import Iterator
+from typing import Iterator, Sequence
 
-from psycopg import sql
+from psycopg import errors, sql
 
+from ..admissions import StreamRefused
 from ..cdc import change_fields
+from ..protocol import ConfigError
+from .catalog import Connection
 from .connection import reading
 from .problems import reject, row_security_problems
 from .progress import Progress, StreamProgress
@@ -127,12 +131,11 @@ def copy_whole(connection, table: Table, stream: StreamProgress, progress: Progr
 
 
 def copy_rows(connection, table: Table, stream: StreamProgress, progress: Progress, limit: int | None) -> tuple:
-    """Sends up to `limit` rows after the stream's key. Returns their count, their bytes and the last one's key."""
-    where = sql.SQL("true")
-    if stream.key:
-        where = sql.SQL("({}) > ({})").format(
-            sql.SQL(", ").join(sql.Identifier("t", name) for name in table.key),
-            sql.SQL(", ").join(sql.Literal(text) for text in stream.key))
+    """Sends up to `limit` rows after the stream's key. Returns their count, their bytes and the last one's key.
+
+    Raises StreamRefused if the stream is new and a row cannot be sent.
+    """
+    where = after_key(table, stream.key)
     if stream.partitions:
         bounds = value(connection, "SELECT string_agg(coalesce(pg_get_partition_constraintdef(oid), 'true'), ' OR ')"
                                    " FROM pg_class WHERE oid = ANY(%s::oid[])", [stream.partitions])
@@ -142,12 +145,36 @@ def copy_rows(connection, table: Table, stream: StreamProgress, progress: Progre
     emitted_at = int(now.timestamp() * 1000)
     count = size = 0
     last = None
-    for block in blocks(connection, table, table.key, where, limit):
-        objects = objects_in(block, len(table.key))
-        progress.records(table, [data[:-1] + ending for data in objects], emitted_at)
-        count += len(objects)
-        size += sum(map(len, objects))
-        last = block[-1]
-    # The transaction still locks the table, so these are the policies that applied to the rows above.
-    reject(row_security_problems(connection, table))
+    try:
+        with contextlib.closing(blocks(connection, table, table.key, where, limit)) as chunk:
+            for block in chunk:
+                objects = objects_in(block, len(table.key))
+                progress.records(table, [data[:-1] + ending for data in objects], emitted_at)
+                count += len(objects)
+                size += sum(map(len, objects))
+                last = block[-1]
+        # The transaction still locks the table, so these are the policies that applied to the rows above.
+        reject(row_security_problems(connection, table))
+    except ConfigError as error:
+        progress.refuse(table, error, fields(split_row(last)[1]) if last and table.key else stream.key)
+        raise StreamRefused from error
     return count, size, split_row(last)[1] if last else b""
+
+
+def after_key(table: Table, key: Sequence[str]) -> sql.Composable:
+    """The condition for the rows after `key`, or for all rows if `key` is empty."""
+    if not key:
+        return sql.SQL("true")
+    return sql.SQL("({}) > ({})").format(sql.SQL(", ").join(sql.Identifier("t", name) for name in table.key),
+                                         sql.SQL(", ").join(sql.Literal(text) for text in key))
+
+
+def verify_rows(connection: Connection, table: Table, key: Sequence[str], progress: Progress) -> None:
+    """Raises ConfigError if the chunk after `key` cannot be sent. A table without a key is one chunk."""
+    ending = change_fields(next_lsn(connection), datetime.datetime.now(datetime.timezone.utc).isoformat()).encode()
+    chunk = blocks(connection, table, table.key, after_key(table, key), CHUNK_ROWS_FIRST if table.key else None)
+    # The type of the key may have changed, so that `key` no longer fits it.
+    with contextlib.suppress(errors.DataError), connection.transaction(), contextlib.closing(chunk):
+        connection.execute("SET LOCAL enable_sort = off")
+        for block in chunk:
+            progress.verify_sizes(table, [data[:-1] + ending for data in objects_in(block, len(table.key))])
