@@ -72,7 +72,8 @@ def test_an_oversized_change_during_the_first_snapshot_stops_no_other_table(repl
         stream["millrace"] = {"snapshots": stream["stream"]["name"] == "files"}
     lines = host.run("source-mysql", "read", **files).stdout.splitlines()
     replica.store(lines, until=lambda _: state_of(replica).get("snapshot") == "complete")
-    replica.execute("BEGIN", "INSERT INTO item VALUES (2, 2)", OVERSIZED_ROW, "INSERT INTO item VALUES (3, 3)", "COMMIT")
+    replica.execute("BEGIN", "INSERT INTO item VALUES (2, 2)", OVERSIZED_ROW, "INSERT INTO item VALUES (3, 3)",
+                    "COMMIT")
     result = host.run("source-mysql", "read", **{**files, "state": replica.state})
     replica.store(result.stdout.splitlines())
     assert result.code == 0 and '{"id":9000}' in refusal(replica)
