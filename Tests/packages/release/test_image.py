@@ -12,7 +12,7 @@ from deploy.conda import programs
 
 pytestmark = pytest.mark.long
 MEGABYTES_MAX = 215
-"""The image has 198 MB: 89 MB of Debian, 60 MB of Millrace, and Python and the shared libraries."""
+"""The image has 212 MB: 89 MB of Debian, 67 MB of Millrace, and Python and the shared libraries."""
 
 # Compose talks to a Podman service of its own. The namespaces keep its bridge, firewall rules and port private.
 COMPOSE = """
