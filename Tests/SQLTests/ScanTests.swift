@@ -22,7 +22,8 @@ import Wire
   }
 
   @Test(arguments: [
-    ("_offset > 9 AND _offset < 5", 0, 0), ("_key = nullif('a', 'a')", 0, 0), ("_offset = '3'", 1, 1),
+    ("_offset > 9 AND _offset < 5", 0, 0), ("_key = nullif('a', 'a')", 0, 0),
+    ("_offset = '3'", 1, 1),
     ("_key = 'K1' COLLATE NOCASE", 6, 1), ("_key IN ('k1', 'k2')", 12, 1), ("g IN (1, 2)", 20, 1),
     ("_offset < 2 OR _offset > 27", 4, 1), ("_offset < 1e30", 30, 1),
     ("g = abs(-1) OR n = abs(0)", 11, 1),

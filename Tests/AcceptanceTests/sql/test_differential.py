@@ -116,7 +116,8 @@ class Generator:
             return self.field(tables) if self.rng.random() < 0.8 else self.literal()
         x, y = self.value(tables, depth - 1), self.value(tables, depth - 1)
         return self.rng.choice([
-            f"({number(x)} {self.rng.choice('+-/')} nullif({number(y)}, 0))", f"coalesce({x}, {y})", f"nullif({x}, {y})", f"typeof({x})",
+            f"({number(x)} {self.rng.choice('+-/')} nullif({number(y)}, 0))",
+            f"coalesce({x}, {y})", f"nullif({x}, {y})", f"typeof({x})",
             f"({x} || {y})", f"trim({x})", f"abs({x})", f"length({x})", f"max({x}, {y})",
             self.rng.choice([integer(x), f"CAST({number(x)} AS REAL)", f"CAST({x} AS TEXT)"]),
             f"CASE WHEN {self.condition(tables, depth - 1)} THEN {x} ELSE {y} END"])

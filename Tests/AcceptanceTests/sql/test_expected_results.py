@@ -78,7 +78,8 @@ def test_a_mistake_is_an_error(server, people):
         ("SELECT CAST(name->>'given' AS REAL) FROM P", '"Mira"'), ("SELECT name->>'given' * 2 FROM P", "arithmetic"),
         ("SELECT 19.5 % 2", "mod(x, y)"), ("SELECT id FROM P WHERE ref = 'a' OR 'b'", "x IN ("),
         ("SELECT sum(tags) FROM P", "not a number"), ("SELECT total / (id - 1) FROM P", "Division by zero"),
-        ('SELECT id FROM P WHERE ref = "DE"', "write 'DE'"), ("SELECT id FROM P WHERE total > '10'", "Remove the quotes"),
+        ('SELECT id FROM P WHERE ref = "DE"', "write 'DE'"),
+        ("SELECT id FROM P WHERE total > '10'", "Remove the quotes"),
     ]:
         assert message in error(server, people(sql)), sql
 

@@ -227,7 +227,8 @@ def test_a_filtered_read_during_a_reset_has_the_acknowledged_row(fresh):
         resets = pool.submit(lambda: [server.request("POST", "/v1/views/v:reset").status for _ in range(15)])
         while not resets.done():
             response = server.get("/v1/views/v/rows?where=k%3D'a'")
-            assert len(response.json["items"]) == 1 if response.status == 200 else "fresh=false" in response.json["detail"]
+            body = response.json
+            assert len(body["items"]) == 1 if response.status == 200 else "fresh=false" in body["detail"]
     assert set(resets.result()) == {200}
 
 

@@ -83,16 +83,15 @@ def test_buckets_and_local_times_agree_with_python(server, stream, rng):
         return month + datetime.timedelta(minutes=30 * rng.randrange(31 * 48))
 
     cases = [(moment(), rng.choice(ZONES)) for _ in range(3000)]
-    server.append_lines(stream, [{"t": int(time.timestamp() * 1000), "z": zone} for time, zone in cases])
+    server.append_lines(stream, [{"t": int(at.timestamp() * 1000), "z": zone} for at, zone in cases])
     found = rows(server, "SELECT iso(t, z), datetime(t, z), tumble(t, '1d', z), ms(date_trunc('week', t, z)), "
                          f"tumble(t, '1mo', z), ms(datetime(t, z), z) FROM \"{stream}\" ORDER BY _offset")
-    for (time, zone), row in zip(cases, found, strict=True):
-        local = time.astimezone(zoneinfo.ZoneInfo(zone))
+    for (at, zone), row in zip(cases, found, strict=True):
+        local = at.astimezone(zoneinfo.ZoneInfo(zone))
         day = local.replace(hour=0, minute=0, fold=0)
         starts = [day, day - datetime.timedelta(days=day.weekday()), day.replace(day=1), local.replace(fold=0)]
         assert row == [local.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
-                       local.strftime("%Y-%m-%d %H:%M:%S"), *(start.timestamp() * 1000 for start in starts)], (time,
-                                                                                                               zone)
+                       local.strftime("%Y-%m-%d %H:%M:%S"), *(start.timestamp() * 1000 for start in starts)], (at, zone)
     unknown = server.request("POST", "/v1/sql", {"sql": "SELECT iso(0, 'Europe/Berlim')"})
     assert (unknown.status, unknown.json["position"]) == (422, "14")
 

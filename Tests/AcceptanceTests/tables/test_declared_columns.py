@@ -167,7 +167,7 @@ def test_a_paid_invoice_is_not_open_and_long_results_cause_a_warning(server, tmp
 
     server.create("plain")
     append(server, "plain", [{"a": 10.1, "b": 20.2}])
-    assert run(server, "SELECT a + b FROM plain")["rows"] == [[10.1 + 20.2]]
+    assert run(server, "SELECT a + b FROM plain")["rows"] == [[30.3]]
 
 
 def test_a_view_that_is_older_than_the_declaration_is_exact_or_has_a_problem(server, tmp_path):
@@ -255,9 +255,17 @@ def test_an_outer_join_with_json_each_finds_its_matches(server, kind):
     server.create("orders")
     append(server, "orders", [{"id": 1}, {"id": 2}])
     unmatched = [] if kind == "RIGHT" else [[None, 2]]
-    join = "SELECT j.value, o.id FROM {} " + kind + " JOIN {} ON j.value = o.id ORDER BY 1"
+    join = "SELECT j.value, o.id FROM {} " + kind + " JOIN {} ON j.value = o.id ORDER BY 1 NULLS FIRST"
     result = run(server, join.format("orders o", "json_each('[1,9]') j"))
     assert (result["rows"], result["warnings"]) == ([*unmatched, [1, 1], [9, None]], [])
     unmatched = [] if kind == "RIGHT" else [[9, None]]
     result = run(server, join.format("json_each('[1,9]') j", "orders o"))
     assert (result["rows"], result["warnings"]) == ([[None, 2], [1, 1], *unmatched], [])
+
+
+def test_a_parameter_takes_the_type_of_a_declared_time_or_boolean(server, tmp_path):
+    time = {"type": "string", "millrace": {"type": "timestamp with time zone"}}
+    log = capture(server, tmp_path, sales={"at": time, "paid": {"type": "boolean", "millrace": {"type": "boolean"}}})
+    load(server, log, sales=[{"at": "2024-02-29T00:00:00Z", "paid": True}, {"at": None, "paid": False}])
+    for condition, value in ("at = $1", "2024-02-29"), ("at = $1", "2024-02-29 01:00+01:00"), ("paid = $1", "true"):
+        assert run(server, f"SELECT id FROM sales WHERE {condition}", params=[value])["rows"] == [[0]]

@@ -1,5 +1,7 @@
 """Views and filters that 0.4.0 has stored keep their state and their meaning."""
 
+import shutil
+
 from support.earlier_release import BEFORE, needs_earlier_release
 from support.query_api import change, create, rows
 
@@ -8,6 +10,8 @@ STATEMENTS = {
     "cheapest": "SELECT code FROM t WHERE code IN (SELECT code FROM t) ORDER BY price, code LIMIT 1",
     "whole": "SELECT sum(CAST(price AS INTEGER)) AS n, count(1 / divisor) AS zero FROM t",
 }
+NUMBERS = ["x / nullif(y, 0)", "x % y", "x * 1.1 + p", "round(p, 1)", "CAST(p AS INTEGER)", "CAST(s AS REAL)", "ms(t)",
+           "s > 3", "CAST(p AS NUMERIC(10, 2))", "s LIKE 'A%'", "length(upper(s) || x)", "tumble(t, '1h')"]
 
 
 @needs_earlier_release
@@ -36,3 +40,45 @@ def test_stored_sql_keeps_its_meaning(fresh):
             assert server.request("POST", f"/v1/views/{name}:reset?force=true").status == 200
     assert "code ILIKE 'ab%'" in server.get("/v1/views/cities").json["sql"]
     assert server.get("/v1/subscriptions/s").json["where"] == "code ILIKE 'ab%'"
+
+
+@needs_earlier_release
+def test_stored_views_continue_as_in_the_release_that_created_them(fresh):
+    def write(first):
+        for stream in "table", "events":
+            change(server, stream, [(key, {"x": first + key, "y": key % 3, "p": (first + key) * 0.1,
+                                           "s": ["Ab", "é", "3"][key % 3], "t": f"2024-01-0{1 + key % 5}T10:00:00Z"})
+                                    for key in range(first, 12)])
+
+    server = fresh()
+    current = server.command
+    earlier = server.command = lambda: [BEFORE, *current()[1:]]
+    server.start()
+    for stream in "table", "events":
+        server.request("PUT", f"/v1/streams/{stream}", {"table": stream == "table"})
+    write(0)
+    totals = ", ".join(f"sum({term}) s{n}, count(DISTINCT {term}) d{n}" for n, term in enumerate(NUMBERS))
+    terms = ", ".join(f"{term} t{n}" for n, term in enumerate(NUMBERS))
+    views = {
+        "events-totals": f"SELECT y, {totals} FROM events GROUP BY y",
+        "table-totals": f'SELECT y, {totals} FROM "table" GROUP BY y',
+        "terms": f'SELECT {terms} FROM "table"',
+        "join": 'SELECT a.y, avg(a.p * b.p) r FROM "table" a JOIN "table" b ON a.y = b.x % nullif(b.y, 0) GROUP BY 1',
+        "stages": 'SELECT x FROM "table" WHERE p > (SELECT avg(p) / nullif(max(y), 0) FROM "table")',
+    }
+    for name, sql in views.items():
+        create(server, "views", name, sql)
+        rows(server, name)
+    server.stop()
+    data = server.directory / "data"
+    copy = shutil.copytree(data, server.directory / "copy")
+    results = []
+    for command in earlier, current:
+        server.command = command
+        shutil.rmtree(data)
+        shutil.copytree(copy, data)
+        server.start()
+        write(5)
+        results.append({name: rows(server, name) for name in views})
+        server.stop()
+    assert results[0] == results[1] and all(results[0].values())

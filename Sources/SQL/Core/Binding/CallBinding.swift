@@ -62,8 +62,8 @@ extension Binder {
       guard let (text, interval) = try intervalLiteral(cast) else { return "interval_ms(\(value))" }
       guard interval.months == 0 else {
         throw error(
-          "Months have no fixed length, so this interval can only be compared, or added directly to "
-            + "a time.", at: cast)
+          "Months have no fixed length, so this interval can only be compared, or added directly "
+            + "to a time.", at: cast)
       }
       return interval.fixedMilliseconds.map(duration) ?? "interval_ms(\(text.sqlLiteral))"
     case .text, .paddedText:
@@ -191,8 +191,8 @@ extension Binder {
     else {
       guard order.isEmpty else {
         throw error(
-          "\(call.name)() is unknown or cannot sort its input. Only string_agg, array_agg, json_agg "
-            + "and percentile_cont can.", at: call)
+          "\(call.name)() is unknown or cannot sort its input. Only string_agg, array_agg, "
+            + "json_agg and percentile_cont can.", at: call)
       }
       return nil
     }

@@ -55,8 +55,8 @@ extension Binder {
         let all = labels.prefix(20).map(\.sqlLiteral).joined(separator: ", ")
         throw error("\(label.sqlLiteral) is not a value of the enum, which has \(all).", at: value)
       }
-      return
-        "enum_position(\(value), \(JSONValue.array(labels.map(JSONValue.string)).text().sqlLiteral))"
+      let list = JSONValue.array(labels.map(JSONValue.string)).text()
+      return "enum_position(\(value), \(list.sqlLiteral))"
     case .time, .interval:
       return types[value] == .duration
         ? try constant(value, as: .duration) : "interval_ms(\(value))"
@@ -86,8 +86,16 @@ extension Binder {
     return source(comparison.range, with: converted)
   }
 
-  /// A literal in quotes takes the type of the other operand, and a date that of a time.
+  /// A parameter or a literal in quotes takes the type of the other operand, and a date that of a time.
   private func constant(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
+    if value.kind == .parameter || literal(value) != nil {
+      switch type {
+      case .date: return "date(\(value))"
+      case .timestamp, .timestamptz: return "cast_time(\(value), 'timestamptz')"
+      case .boolean: return "cast_boolean(\(value))"
+      default: break
+      }
+    }
     guard let text = literal(value) else {
       let inner = value.withoutParentheses
       if inner.kind == .cast, types.target(of: inner) == .interval,
@@ -101,8 +109,6 @@ extension Binder {
       return isWidened ? "cast_time(\(value), 'timestamptz')" : "\(value)"
     }
     switch type {
-    case .date: return "date(\(value))"
-    case .timestamp, .timestamptz: return "cast_time(\(value), 'timestamptz')"
     case .enumeration:
       _ = try sortKey(value, as: type)
       return "\(value)"
@@ -111,7 +117,6 @@ extension Binder {
         throw error("\(text.sqlLiteral) is compared with a number, but is not one.", at: value)
       }
       return "(\(text))"
-    case .boolean: return "cast_boolean(\(value))"
     case .uuid: return "\(text.asciiLowercased.sqlLiteral)"
     case .duration: return "interval_ms(\(value))"
     default: return "\(value)"

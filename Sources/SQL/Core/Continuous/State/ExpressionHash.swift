@@ -4,8 +4,8 @@ import Wire
 
 /// Belongs to one `StateConnection`.
 final class ExpressionHash {
-  /// `expression_hash(stored value, expression, qualifier)`. It is NULL if the record makes the expression fail. A fourth
-  /// argument says that the statement `isExact`.
+  /// `expression_hash(stored value, expression, qualifier)`. It is NULL if the record makes the expression fail. A
+  /// fourth argument says that the statement `isExact`.
   static let functionName = "expression_hash"
 
   private var readers: [[String]: JoinKeyReader] = [:]

@@ -296,9 +296,9 @@ struct AggregatePlan {
     guard var function = Accumulator.Function(rawValue: name) else {
       let written = ["sorted_agg": "string_agg() or array_agg", "percentile_at": "percentile_cont"]
       throw view.error(
-        "A view cannot use \(written[name] ?? name)(), because its state would grow with every record. Use it in a "
-          + "query with a `window`. Views support count, sum, total, avg, min, max, first, last, "
-          + "min_by, max_by, stddev and variance.", at: token)
+        "A view cannot use \(written[name] ?? name)(), because its state would grow with every "
+          + "record. Use it in a query with a `window`. Views support count, sum, total, avg, "
+          + "min, max, first, last, min_by, max_by, stddev and variance.", at: token)
     }
     let isDistinct = arguments.first?.syntax == "distinct"
     let list = arguments.dropFirst(isDistinct || arguments.first?.syntax == "all" ? 1 : 0)
