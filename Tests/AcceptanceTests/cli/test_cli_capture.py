@@ -7,7 +7,7 @@ import pytest
 
 from support.cli import Cli
 from support.connectors import ConnectorServer
-from support.copies import Database, describe, problems_of, wait_for_no_problems
+from support.copies import Database, describe, problems_of, wait_for_no_problems, wait_for_problem
 from support.polling import until
 from support.query_api import create
 
@@ -235,3 +235,18 @@ def test_an_added_table_with_an_oversized_row_is_named_and_stops_no_other(millra
     cli.run("capture", url, "files")
     assert sorted((row["id"], row["body"]) for row in rows(cli, "files")) == [(6999, "small"), (7000, "link")]
     wait_for_no_problems(millrace, source)
+
+
+def test_dropping_a_refused_table_stops_no_other(millrace, postgres, tmp_path):
+    cli, database = Cli(tmp_path, millrace), Database.create("postgres", postgres)
+    url, source = url_of("postgres", database.config), database.config["database"]
+    database.execute("CREATE TABLE orders (id int PRIMARY KEY)")
+    cli.run("capture", url, "--config", '{"row_bytes_max":2000}')
+    database.execute("CREATE TABLE files (id int PRIMARY KEY, body text)",
+                     "INSERT INTO files VALUES (1, repeat('x', 2000))")
+    cli.run("capture", url, "files", code=1)
+    millrace.kill()
+    database.execute("DROP TABLE files", "INSERT INTO orders VALUES (1)")
+    millrace.start()
+    until(lambda: millrace.get("/v1/views/orders/rows").json.get("items"), lambda: describe(millrace, source))
+    assert "files" in str(wait_for_problem(millrace, source, "copy_differs"))

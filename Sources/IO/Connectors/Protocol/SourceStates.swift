@@ -35,7 +35,8 @@ package struct SourceStates: Equatable, Sendable {
   }
 
   /// Whether the source may have read this stream before. A state without a namespace can be that of any stream with
-  /// its name, and a legacy state that of any stream.
+  /// its name, and a legacy state that of any stream. A stream that an included source has refused, or whose first
+  /// snapshot is incomplete, does not count.
   package func mayCover(_ stream: SourceStream) -> Bool {
     entries.contains { scope, value in
       var names: [StreamName] = []
@@ -44,7 +45,8 @@ package struct SourceStates: Equatable, Sendable {
       case .stream(let name): names = [name]
       case .global:
         let state = value.withUnsafeReadableBytes { try? JSONRepair.tree($0) }
-        names = (state?["global"]?["stream_states"]?.asArray ?? []).compactMap {
+        let streams = state?["global"]?["stream_states"]?.asArray ?? []
+        names = streams.filter { $0["stream_state"]?["admission"]?.asObject == nil }.compactMap {
           StreamName($0["stream_descriptor"])
         }
       }

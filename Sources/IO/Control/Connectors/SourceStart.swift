@@ -39,6 +39,9 @@ struct SourceStart {
       if specification?.readsConfirmations == true {
         catalog.extend(index, with: ["confirms": true])
       }
+      if specification?.marksSnapshots == true {
+        catalog.extend(index, with: ["record_bytes_max": .integer(Int64(engine.frameBytesMax))])
+      }
       if specification?.marksSnapshots == true, catalog.changeStreams.contains(name),
         route.isOnlyWriter, !key.isEmpty
       {
