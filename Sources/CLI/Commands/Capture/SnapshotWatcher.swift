@@ -14,6 +14,7 @@ struct SnapshotWatcher {
   /// The time of the source's last error that needs no further report.
   private var lastErrorAt: JSONValue?
   private var failures = 0
+  private var reportedRefusals: Set<String> = []
   private var runningTimeMin = Duration.zero
   /// The latest status of each table, by stream.
   private(set) var statuses: [String: JSONValue] = [:]
@@ -54,11 +55,17 @@ struct SnapshotWatcher {
     var incomplete: [CapturedTable] = []
     for table in pending {
       let saved = streams.first { table.matches($0["stream_descriptor"] ?? .null) }
-      // The refusal of a table that an earlier run has added is obsolete, because the plan found no obstacle.
-      if table.isNew, let reason = saved?.at("stream_state.gaps.not_captured")?.asString {
-        throw CommandError(
-          reason,
-          hint: "The other tables continue. The source adds this one once that is corrected.")
+      if let reason = saved?.at("stream_state.gaps.not_captured")?.asString {
+        guard !table.isNew else {
+          throw CommandError(
+            reason,
+            hint: "The other tables continue. The source adds this one once that is corrected.")
+        }
+        // The refusal of a table that an earlier run has added may be obsolete.
+        if reportedRefusals.insert(reason).inserted {
+          line.clear()
+          Messages.warning("waiting for the source to check a refused table again: \(reason)")
+        }
       }
       let isSent = saved?.at("stream_state.snapshot") == "complete"
       let isFresh = isSent ? try catchUp(table.stream) : false
