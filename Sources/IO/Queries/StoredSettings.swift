@@ -76,6 +76,7 @@ extension QuerySettings {
     try? self.init(.object(members), kind: kind)
     let storage = document["storage"]
     definition.bound = BoundStatement(sql: definition.sql, isExact: storage?["exact"] == true)
+    definition.bound?.resultSchema = storage?["schema"]?.asString
     definition.sql = storage?["text"]?.asString ?? definition.sql
     definition.usesPanes = storage?["panes"] == true
     definition.sharesDistinctValues = storage?["shared_distinct"] == true
@@ -104,6 +105,7 @@ extension QuerySettings {
       members["sql"] = .string(bound.sql)
       if bound.sql != definition.sql { storage["text"] = .string(definition.sql) }
       if bound.isExact { storage["exact"] = true }
+      if let schema = bound.resultSchema { storage["schema"] = .string(schema) }
     }
     if definition.usesPanes { storage["panes"] = true }
     if definition.sharesDistinctValues { storage["shared_distinct"] = true }

@@ -6,6 +6,8 @@ package struct BoundStatement: Sendable, Equatable {
   /// False for a statement from a format 1 store, whose state was computed with floating-point sums, and with warnings
   /// instead of errors. A row must be retracted exactly as it was added.
   package var isExact: Bool
+  /// The JSON Schema that passes the types of declared columns on to the readers of a view.
+  package var resultSchema: String?
 
   package init(sql: String, isExact: Bool = true) { (self.sql, self.isExact) = (sql, isExact) }
 }

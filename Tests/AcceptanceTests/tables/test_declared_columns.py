@@ -269,3 +269,19 @@ def test_a_parameter_takes_the_type_of_a_declared_time_or_boolean(server, tmp_pa
     load(server, log, sales=[{"at": "2024-02-29T00:00:00Z", "paid": True}, {"at": None, "paid": False}])
     for condition, value in ("at = $1", "2024-02-29"), ("at = $1", "2024-02-29 01:00+01:00"), ("paid = $1", "true"):
         assert run(server, f"SELECT id FROM sales WHERE {condition}", params=[value])["rows"] == [[0]]
+
+
+@pytest.mark.parametrize("results", ["id, level, wait", "*", "t.*"])
+def test_declared_types_pass_through_views(server, tmp_path, results):
+    level = {"type": "string", "millrace": {"type": "level", "labels": ["low", "medium", "high"]}}
+    wait = {"type": "string", "millrace": {"type": "interval"}}
+    log = capture(server, tmp_path, tasks={"level": level, "wait": wait})
+    load(server, log, tasks=[{"level": "low", "wait": "10:00:00"}, {"level": "medium", "wait": "2 days"},
+                             {"level": "high", "wait": "02:00:00"}])
+    create(server, "views", "first", f"SELECT {results} FROM tasks t")
+    server.stop()
+    server.start()
+    create(server, "views", "second", "SELECT id, level AS rank, wait FROM first WHERE level >= 'medium'")
+    result = run(server, "SELECT id FROM second ORDER BY rank DESC")
+    assert (result["rows"], result["warnings"]) == ([[2], [1]], [])
+    assert run(server, "SELECT id FROM second WHERE wait > '3 hours'")["rows"] == [[1]]

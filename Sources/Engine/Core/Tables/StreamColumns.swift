@@ -60,7 +60,11 @@ extension Stream {
   /// What a statement knows about the stream when it reads it under `name`, which may end in `$history`.
   package func declaration(as name: String) -> DeclaredTable {
     let readsRows = rows != nil && !name.hasSuffix(HistoryName.suffix)
-    var declared = DeclaredTable(name: name, columns: spec.columns?.declared ?? [])
+    let schema = view?.spec.settings["storage"]?["schema"]?.asString.flatMap {
+      try? JSONValue.parse($0)
+    }
+    let columns = spec.columns ?? StreamColumns(schema: schema, following: nil)
+    var declared = DeclaredTable(name: name, columns: columns?.declared ?? [])
     for index in declared.columns.indices where !readsRows { declared.columns[index].isKey = false }
     declared.hasSeveralShards = !readsRows && shards.count > 1
     return declared

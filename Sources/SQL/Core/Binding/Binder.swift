@@ -38,7 +38,9 @@ final class Binder {
     var bound = text
     if let tree = SyntaxTree(parser) {
       let types = ExpressionTypes(text, table: table)
-      bound = try Binder(text, types, followsAppendOrder).expand(tree.root)
+      let binder = Binder(text, types, followsAppendOrder)
+      bound = try binder.expand(tree.root)
+      bound.resultSchema = binder.resultSchema(of: tree.root)
       // Expressions do not retain the tree that they refer to.
       withExtendedLifetime(tree) {}
     } else {

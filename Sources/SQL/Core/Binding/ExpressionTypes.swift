@@ -44,6 +44,8 @@ final class ExpressionTypes {
     names = NameResolver(text.tokens, hasColumn: tables.hasColumn)
   }
 
+  var inputs: [DeclaredTable] { tables.names.compactMap { tables[$0] } }
+
   func table(of source: Source) -> DeclaredTable? {
     names.stream(of: source).flatMap { tables[$0] }
   }

@@ -51,6 +51,30 @@ extension Binder {
       ?? text.source(of: Range(value.range))
   }
 
+  /// A JSON Schema of the results. Returns nil if they need no declaration, or if some names are unknown.
+  func resultSchema(of query: Query) -> String? {
+    let select = query.selects[0]
+    var columns: [(name: String, type: SQLType)] = []
+    for result in select.results {
+      if let value = result.expression {
+        columns.append((name(of: result, value), types[value]))
+        continue
+      }
+      let qualifier = result.nameToken.map { tokens[$0].text.asciiLowercased }
+      for item in select.sources
+      where qualifier == nil || qualifier == item.qualifier.map({ tokens[$0].text.asciiLowercased })
+      {
+        guard let declared = types.table(of: item)?.columns, !declared.isEmpty else { return nil }
+        columns += declared.map { ($0.name, SQLType($0)) }
+      }
+    }
+    let readsDeclared = types.inputs.contains { !$0.columns.isEmpty }
+    guard readsDeclared, columns.contains(where: { $0.type.declaration != nil }) else { return nil }
+    var properties = JSONObject()
+    for (name, type) in columns { properties[name] = ["millrace": type.declaration ?? [:]] }
+    return JSONValue.object(["properties": .object(properties)]).text()
+  }
+
   private func results(of select: Select) -> [Hole] {
     findDependentColumns(of: select)
     return select.results.compactMap { result in

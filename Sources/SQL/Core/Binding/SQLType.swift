@@ -61,6 +61,18 @@ enum SQLType: Equatable {
     }
   }
 
+  /// What a view declares about a column of this type. Numbers and plain text need nothing.
+  var declaration: JSONValue? {
+    switch self {
+    case .enumeration(let labels): ["labels": .array(labels.map(JSONValue.string))]
+    case .unordered(let name): ["type": .string(name)]
+    case .paddedText: ["type": "char"]
+    case .boolean, .uuid, .date, .time, .timestamp, .timestamptz, .interval, .money:
+      ["type": .string("\(self)")]
+    default: nil
+    }
+  }
+
   var isTime: Bool { [.date, .timestamp, .timestamptz, .instant].contains(self) }
   var isInterval: Bool { self == .interval || self == .duration }
 

@@ -57,7 +57,8 @@ package final class ContinuousStatement {
     let text = try Self.checkedText(of: definition, isDeterministic: !isWhole)
     parameters = try StatementParameters(json: definition.parameters)
     var definition = definition
-    let bound = definition.bound ?? BoundStatement(sql: String(decoding: text.bytes, as: UTF8.self))
+    var bound = definition.bound ?? BoundStatement(sql: String(decoding: text.bytes, as: UTF8.self))
+    bound.resultSchema = bound.resultSchema ?? text.resultSchema
     definition.bound = bound
     let connection = try SQLConnection(isDeterministic: !isWhole)
     connection.isExact = bound.isExact

@@ -13,6 +13,8 @@ package struct SQLText {
   var rejectsMistakes = false
   /// The token at which parsing failed. Such a text is compiled only to find SQLite's description of the error.
   var unparsedToken: Int?
+  /// See `BoundStatement.resultSchema`.
+  var resultSchema: String?
   /// New text for tokens, by their index.
   private var replacements: [Int: String] = [:]
   /// The text before some of the replaced tokens.

@@ -54,6 +54,7 @@ extension BoundStatement: MessageStruct {
   package mutating func codeFields(with code: inout FieldCoder) {
     code(&sql)
     code(&isExact)
+    code(&resultSchema)
   }
 }
 
