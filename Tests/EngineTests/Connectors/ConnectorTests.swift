@@ -208,7 +208,7 @@ struct ConnectorTests {
       createdAt: Timestamp(milliseconds: 6), journal: ShardID(17), log: ShardID(18))
     let text =
       #"{"created_at":6,"journal":"17","log":"18","streams":[{"name":"users","incarnation":"12"}],"#
-      + #""settings":{"type":"source-faker"}}"#
+      + #""settings":{"type":"source-faker"},"dialect":2}"#
     #expect(String(decoding: document.encoded, as: UTF8.self) == text)
     #expect(try StoredConnector(name: "items", decoding: Array(text.utf8)) == document)
     for field in ["created_at", "journal", "log", "streams", "settings", "incarnation"] {
