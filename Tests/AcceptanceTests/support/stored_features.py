@@ -23,7 +23,15 @@ def unpack(archive: str, directory: pathlib.Path):
         packed.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has no filters.
         packed.extractall(directory)
     (folder,) = directory.iterdir()
-    return folder, json.loads((folder / "want.json").read_text(encoding="utf-8"))
+    return folder, json.loads((folder / "want.json").read_text(encoding="utf-8"), object_hook=with_migrated_sql)
+
+
+def with_migrated_sql(document: dict[str, object]) -> dict[str, object]:
+    """The migration to format 2 respells an order, so that it keeps its meaning in PostgreSQL's dialect."""
+    sql = document.get("sql")
+    if isinstance(sql, str):
+        document["sql"] = sql.replace(" DESC LIMIT ", " DESC NULLS LAST LIMIT ")
+    return document
 
 
 def past_environment(want, shims) -> dict[str, str]:

@@ -60,10 +60,7 @@ extension Binder {
         columns.append((name(of: result, value), types[value]))
         continue
       }
-      let qualifier = result.nameToken.map { tokens[$0].text.asciiLowercased }
-      for item in select.sources
-      where qualifier == nil || qualifier == item.qualifier.map({ tokens[$0].text.asciiLowercased })
-      {
+      for item in names.sources(ofStar: result, in: select) {
         guard let declared = types.table(of: item)?.columns, !declared.isEmpty else { return nil }
         columns += declared.map { ($0.name, SQLType($0)) }
       }

@@ -30,6 +30,7 @@ struct SourceUse {
     }
     let tables = outline.indices(with: .table)
     var pending = tables.filter { text.tokens[$0].text == source }
+    let tablesByName = Dictionary(grouping: tables) { text.tokens[$0].text.asciiLowercased }
     var visited = Set<Int>()
     while let reference = pending.popLast() {
       references.append(reference)
@@ -39,8 +40,7 @@ struct SourceUse {
       else { continue }
       let context = outline.contexts[parenthesis]
       if context.clause == .with, context.isTopLevel {
-        let name = commonTableName(before: parenthesis)
-        pending += tables.filter { text.tokens[$0].text.asciiLowercased == name }
+        pending += tablesByName[commonTableName(before: parenthesis)] ?? []
       } else if context.clause == .from, context.isTopLevel,
         ["from", "join", ",", "("].contains(outline.syntax(at: parenthesis - 1))
       {

@@ -250,9 +250,12 @@ extension StatementRewriter {
     isRepeatable(expression) && !expression.contains { $0.kind == .collate || $0.kind == .row }
   }
 
-  /// Whether a statement of its own can compute the expression.
+  /// Whether a statement of its own, which knows no declared columns, can compute the expression.
   private func isOfRecord(_ expression: Expression) -> Bool {
-    isPlain(expression) && !expression.contains { $0.kind == .parameter || isExactOperation($0) }
+    isPlain(expression)
+      && !expression.contains {
+        $0.kind == .parameter || exactOperations.contains(ObjectIdentifier($0))
+      }
   }
 
   private func sql(_ range: ClosedRange<Int>) -> String {

@@ -184,7 +184,7 @@ struct AggregatePlan {
     guard !slots[slot].isDistinct else { return "\(function.rawValue)(DISTINCT \(value))" }
     return switch function {
     case .count: "coalesce(sum(\(value)), 0)"
-    case .avg: "(total(\(value)) / sum(\(extra)))"
+    case .avg: "(total(\(value)) / nullif(sum(\(extra)), 0))"
     case .sum, .total, .min, .max: "\(function.rawValue)(\(value))"
     default: "min_by(\(value), \(extra))"
     }
