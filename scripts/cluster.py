@@ -111,7 +111,10 @@ class Daemon:
         self.process.send_signal(number)
 
     def pause(self):
+        """Returns once every thread has stopped. On a busy machine, they can run for a while after the signal."""
         self.signal(signal.SIGSTOP)
+        if self.running:
+            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def wake(self):
         self.signal(signal.SIGCONT)
