@@ -53,6 +53,8 @@ def make_statement(generator, source, extra_columns=(), condition="1"):
 
 def evaluate(sql, tables, parameters=()):
     with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        # SQLite's own function converts only ASCII letters.
+        database.create_function("upper", 1, lambda text: text and text.upper())
         for name, records in tables.items():
             database.execute(f'CREATE TABLE "{name}" ({", ".join(FIELDS)})')
             database.executemany(
