@@ -122,7 +122,8 @@ def test_columns_are_declared_and_a_rewriting_migration_is_read_again(source):
                    f" ADD name {'citext' if source.kind == 'postgres' else 'text'}")
     assert source.sync() == [] and source.is_equal() and source.marks[-1] == ("item", "COMPLETE")
     declared = {name: schema["millrace"] for name, schema in source.columns["item"].items()}
-    assert list(declared) == ["id", "n", "price", "name"] and declared["id"].keys() == {"type"}
+    assert list(declared) == ["id", "n", "price", "name"]
+    assert declared["id"].keys() == ({"type", "key"} if source.kind == "postgres" else {"type"})
     assert declared["price"]["scale"] == 2 and declared["price"]["type"].endswith("(10,2)")
     assert declared["name"]["ignores_case"] is True
     assert source.sync() == [] and source.marks == []
