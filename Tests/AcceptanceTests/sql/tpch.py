@@ -1,21 +1,44 @@
-"""Small tables and the 22 queries of the TPC-H benchmark, in this server's dialect.
+"""Small tables and the 22 queries of the TPC-H benchmark, as they are written for PostgreSQL.
 
 The schema and the queries are derived from TPC-H, by the Transaction Processing Performance Council (tpc.org). The
 data is not that of the benchmark: its columns have few distinct values, so that a few hundred rows give every query
-a result. Some of the queries' parameters are adapted to it.
+a result. Some of the queries' parameters are adapted to it, and the tables omit the columns that no query uses.
 """
 
 import datetime
+import decimal
 
 REGIONS = ("EUROPE", "ASIA", "AMERICA")
 NATIONS = {"FRANCE": 0, "GERMANY": 0, "INDIA": 1, "BRAZIL": 2}
 # The number of keys of each table.
 SIZES = {"region": 3, "nation": 4, "supplier": 8, "customer": 18, "part": 16, "partsupp": 32, "orders": 48,
          "lineitem": 192}
+KEYS = {"region": ["r_regionkey"], "nation": ["n_nationkey"], "supplier": ["s_suppkey"], "customer": ["c_custkey"],
+        "part": ["p_partkey"], "partsupp": ["ps_partkey", "ps_suppkey"], "orders": ["o_orderkey"],
+        "lineitem": ["l_orderkey", "l_linenumber"]}
+COLUMNS = {
+    "region": "r_regionkey integer, r_name char(25)",
+    "nation": "n_nationkey integer, n_name char(25), n_regionkey integer",
+    "supplier": """s_suppkey integer, s_name char(25), s_address varchar(40), s_nationkey integer, s_phone char(15),
+        s_acctbal numeric(15,2), s_comment varchar(101)""",
+    "customer": """c_custkey integer, c_name varchar(25), c_address varchar(40), c_nationkey integer, c_phone char(15),
+        c_acctbal numeric(15,2), c_mktsegment char(10), c_comment varchar(117)""",
+    "part": """p_partkey integer, p_name varchar(55), p_mfgr char(25), p_brand char(10), p_type varchar(25),
+        p_size integer, p_container char(10)""",
+    "partsupp": "ps_partkey integer, ps_suppkey integer, ps_availqty integer, ps_supplycost numeric(15,2)",
+    "orders": """o_orderkey integer, o_custkey integer, o_orderstatus char(1), o_totalprice numeric(15,2),
+        o_orderdate date, o_orderpriority char(15), o_shippriority integer, o_comment varchar(79)""",
+    "lineitem": """l_orderkey integer, l_partkey integer, l_suppkey integer, l_linenumber integer,
+        l_quantity numeric(15,2), l_extendedprice numeric(15,2), l_discount numeric(15,2), l_tax numeric(15,2),
+        l_returnflag char(1), l_linestatus char(1), l_shipdate date, l_commitdate date, l_receiptdate date,
+        l_shipinstruct char(25), l_shipmode char(10)""",
+}
+# The result columns that divide, which the server computes in floating point.
+QUOTIENTS = {"avg_qty", "avg_price", "avg_disc", "mkt_share", "promo_revenue", "avg_yearly"}
 
 
 def day(number):
-    return (datetime.date(1994, 1, 1) + datetime.timedelta(number)).isoformat()
+    return datetime.date(1994, 1, 1) + datetime.timedelta(number)
 
 
 def order_day(order):
@@ -27,8 +50,12 @@ def supplier_of(part, choice):
 
 
 def random_row(rng, table, key):
+    """Returns a row whose primary key depends only on `key`, which is less than the table's entry in `SIZES`."""
+    def hundredths(low, high):
+        return decimal.Decimal(rng.randint(low, high)) / 100
+
     def money(low, high):
-        return rng.randint(low * 100, high * 100) / 100
+        return hundredths(low * 100, high * 100)
 
     nation = rng.randrange(SIZES["nation"])
     match table:
@@ -62,8 +89,8 @@ def random_row(rng, table, key):
                     "o_comment": rng.choice(["none", "fragile", "special packing requests"])}
     part, shipped = rng.randrange(SIZES["part"]), order_day(key // 4) + rng.randint(1, 120)
     return {"l_orderkey": key // 4, "l_partkey": part, "l_suppkey": supplier_of(part, rng.randrange(2)),
-            "l_quantity": rng.randint(1, 40), "l_extendedprice": money(900, 90_000),
-            "l_discount": rng.randint(0, 10) / 100, "l_tax": rng.randint(0, 8) / 100,
+            "l_linenumber": key % 4 + 1, "l_quantity": rng.randint(1, 40), "l_extendedprice": money(900, 90_000),
+            "l_discount": hundredths(0, 10), "l_tax": hundredths(0, 8),
             "l_returnflag": rng.choice("RAN"), "l_linestatus": rng.choice("OF"), "l_shipdate": day(shipped),
             "l_commitdate": day(shipped + rng.randint(-10, 40)), "l_receiptdate": day(shipped + rng.randint(1, 30)),
             "l_shipinstruct": rng.choice(["DELIVER IN PERSON", "DELIVER IN PERSON", "NONE"]),
@@ -75,7 +102,7 @@ QUERIES = {
             sum(l_extendedprice * (1 - l_discount)) AS sum_disc_price,
             sum(l_extendedprice * (1 - l_discount) * (1 + l_tax)) AS sum_charge, avg(l_quantity) AS avg_qty,
             avg(l_extendedprice) AS avg_price, avg(l_discount) AS avg_disc, count(*) AS count_order
-          FROM lineitem WHERE l_shipdate <= date('1995-12-01', '-90 days')
+          FROM lineitem WHERE l_shipdate <= date '1995-12-01' - interval '90' day
           GROUP BY l_returnflag, l_linestatus ORDER BY l_returnflag, l_linestatus""",
     2: """SELECT s_acctbal, s_name, n_name, p_partkey, p_mfgr, s_address, s_phone, s_comment
           FROM part, supplier, partsupp, nation, region
@@ -89,43 +116,44 @@ QUERIES = {
     3: """SELECT l_orderkey, sum(l_extendedprice * (1 - l_discount)) AS revenue, o_orderdate, o_shippriority
           FROM customer, orders, lineitem
           WHERE c_mktsegment = 'BUILDING' AND c_custkey = o_custkey AND l_orderkey = o_orderkey
-            AND o_orderdate < '1995-03-15' AND l_shipdate > '1995-03-15'
+            AND o_orderdate < date '1995-03-15' AND l_shipdate > date '1995-03-15'
           GROUP BY l_orderkey, o_orderdate, o_shippriority ORDER BY revenue DESC, o_orderdate LIMIT 10""",
     4: """SELECT o_orderpriority, count(*) AS order_count FROM orders
-          WHERE o_orderdate >= '1994-07-01' AND o_orderdate < date('1994-07-01', '+3 months')
+          WHERE o_orderdate >= date '1994-07-01' AND o_orderdate < date '1994-07-01' + interval '3' month
             AND EXISTS (SELECT * FROM lineitem WHERE l_orderkey = o_orderkey AND l_commitdate < l_receiptdate)
           GROUP BY o_orderpriority ORDER BY o_orderpriority""",
     5: """SELECT n_name, sum(l_extendedprice * (1 - l_discount)) AS revenue
           FROM customer, orders, lineitem, supplier, nation, region
           WHERE c_custkey = o_custkey AND l_orderkey = o_orderkey AND l_suppkey = s_suppkey
             AND c_nationkey = s_nationkey AND s_nationkey = n_nationkey AND n_regionkey = r_regionkey
-            AND r_name = 'EUROPE' AND o_orderdate >= '1994-01-01' AND o_orderdate < date('1994-01-01', '+1 year')
+            AND r_name = 'EUROPE' AND o_orderdate >= date '1994-01-01'
+            AND o_orderdate < date '1994-01-01' + interval '1' year
           GROUP BY n_name ORDER BY revenue DESC""",
     6: """SELECT sum(l_extendedprice * l_discount) AS revenue FROM lineitem
-          WHERE l_shipdate >= '1994-01-01' AND l_shipdate < date('1994-01-01', '+1 year')
-            AND l_discount BETWEEN 0.05 AND 0.07 AND l_quantity < 24""",
+          WHERE l_shipdate >= date '1994-01-01' AND l_shipdate < date '1994-01-01' + interval '1' year
+            AND l_discount BETWEEN .06 - 0.01 AND .06 + 0.01 AND l_quantity < 24""",
     7: """SELECT supp_nation, cust_nation, l_year, sum(volume) AS revenue
-          FROM (SELECT n1.n_name AS supp_nation, n2.n_name AS cust_nation, strftime('%Y', l_shipdate) AS l_year,
+          FROM (SELECT n1.n_name AS supp_nation, n2.n_name AS cust_nation, extract(year FROM l_shipdate) AS l_year,
                   l_extendedprice * (1 - l_discount) AS volume
                 FROM supplier, lineitem, orders, customer, nation n1, nation n2
                 WHERE s_suppkey = l_suppkey AND o_orderkey = l_orderkey AND c_custkey = o_custkey
                   AND s_nationkey = n1.n_nationkey AND c_nationkey = n2.n_nationkey
                   AND ((n1.n_name = 'FRANCE' AND n2.n_name = 'GERMANY')
                     OR (n1.n_name = 'GERMANY' AND n2.n_name = 'FRANCE'))
-                  AND l_shipdate BETWEEN '1994-01-01' AND '1995-12-31') AS shipping
+                  AND l_shipdate BETWEEN date '1994-01-01' AND date '1995-12-31') AS shipping
           GROUP BY supp_nation, cust_nation, l_year ORDER BY supp_nation, cust_nation, l_year""",
     8: """SELECT o_year, sum(CASE WHEN nation = 'FRANCE' THEN volume ELSE 0 END) / sum(volume) AS mkt_share
-          FROM (SELECT strftime('%Y', o_orderdate) AS o_year, l_extendedprice * (1 - l_discount) AS volume,
+          FROM (SELECT extract(year FROM o_orderdate) AS o_year, l_extendedprice * (1 - l_discount) AS volume,
                   n2.n_name AS nation
                 FROM part, supplier, lineitem, orders, customer, nation n1, nation n2, region
                 WHERE p_partkey = l_partkey AND s_suppkey = l_suppkey AND l_orderkey = o_orderkey
                   AND o_custkey = c_custkey AND c_nationkey = n1.n_nationkey AND n1.n_regionkey = r_regionkey
                   AND r_name = 'EUROPE' AND s_nationkey = n2.n_nationkey
-                  AND o_orderdate BETWEEN '1994-01-01' AND '1995-12-31'
+                  AND o_orderdate BETWEEN date '1994-01-01' AND date '1995-12-31'
                   AND p_type = 'ECONOMY ANODIZED STEEL') AS all_nations
           GROUP BY o_year ORDER BY o_year""",
     9: """SELECT nation, o_year, sum(amount) AS sum_profit
-          FROM (SELECT n_name AS nation, strftime('%Y', o_orderdate) AS o_year,
+          FROM (SELECT n_name AS nation, extract(year FROM o_orderdate) AS o_year,
                   l_extendedprice * (1 - l_discount) - ps_supplycost * l_quantity AS amount
                 FROM part, supplier, lineitem, partsupp, orders, nation
                 WHERE s_suppkey = l_suppkey AND ps_suppkey = l_suppkey AND ps_partkey = l_partkey
@@ -135,8 +163,9 @@ QUERIES = {
     10: """SELECT c_custkey, c_name, sum(l_extendedprice * (1 - l_discount)) AS revenue, c_acctbal, n_name, c_address,
              c_phone, c_comment
            FROM customer, orders, lineitem, nation
-           WHERE c_custkey = o_custkey AND l_orderkey = o_orderkey AND o_orderdate >= '1994-10-01'
-             AND o_orderdate < date('1994-10-01', '+3 months') AND l_returnflag = 'R' AND c_nationkey = n_nationkey
+           WHERE c_custkey = o_custkey AND l_orderkey = o_orderkey AND o_orderdate >= date '1994-10-01'
+             AND o_orderdate < date '1994-10-01' + interval '3' month
+             AND l_returnflag = 'R' AND c_nationkey = n_nationkey
            GROUP BY c_custkey, c_name, c_acctbal, c_phone, n_name, c_address, c_comment
            ORDER BY revenue DESC LIMIT 20""",
     11: """SELECT ps_partkey, sum(ps_supplycost * ps_availqty) AS value FROM partsupp, supplier, nation
@@ -147,27 +176,30 @@ QUERIES = {
              WHERE ps_suppkey = s_suppkey AND s_nationkey = n_nationkey AND n_name = 'GERMANY')
            ORDER BY value DESC""",
     12: """SELECT l_shipmode,
-             sum(CASE WHEN o_orderpriority = '1-URGENT' OR o_orderpriority = '2-HIGH' THEN 1 ELSE 0 END) AS high_count,
-             sum(CASE WHEN o_orderpriority <> '1-URGENT' AND o_orderpriority <> '2-HIGH' THEN 1 ELSE 0 END) AS low_count
+             sum(CASE WHEN o_orderpriority = '1-URGENT' OR o_orderpriority = '2-HIGH' THEN 1 ELSE 0 END)
+               AS high_line_count,
+             sum(CASE WHEN o_orderpriority <> '1-URGENT' AND o_orderpriority <> '2-HIGH' THEN 1 ELSE 0 END)
+               AS low_line_count
            FROM orders, lineitem
            WHERE o_orderkey = l_orderkey AND l_shipmode IN ('MAIL', 'SHIP') AND l_commitdate < l_receiptdate
-             AND l_shipdate < l_commitdate AND l_receiptdate >= '1994-01-01'
-             AND l_receiptdate < date('1994-01-01', '+1 year')
+             AND l_shipdate < l_commitdate AND l_receiptdate >= date '1994-01-01'
+             AND l_receiptdate < date '1994-01-01' + interval '1' year
            GROUP BY l_shipmode ORDER BY l_shipmode""",
     13: """SELECT c_count, count(*) AS custdist
-           FROM (SELECT c_custkey, count(o_orderkey) AS c_count
+           FROM (SELECT c_custkey, count(o_orderkey)
                  FROM customer LEFT OUTER JOIN orders
                    ON c_custkey = o_custkey AND o_comment NOT LIKE '%special%requests%'
-                 GROUP BY c_custkey) AS c_orders
+                 GROUP BY c_custkey) AS c_orders (c_custkey, c_count)
            GROUP BY c_count ORDER BY custdist DESC, c_count DESC""",
     14: """SELECT 100.00 * sum(CASE WHEN p_type LIKE 'PROMO%' THEN l_extendedprice * (1 - l_discount) ELSE 0 END)
              / sum(l_extendedprice * (1 - l_discount)) AS promo_revenue
            FROM lineitem, part
-           WHERE l_partkey = p_partkey AND l_shipdate >= '1995-09-01'
-             AND l_shipdate < date('1995-09-01', '+1 month')""",
+           WHERE l_partkey = p_partkey AND l_shipdate >= date '1995-09-01'
+             AND l_shipdate < date '1995-09-01' + interval '1' month""",
     15: """WITH revenue(supplier_no, total_revenue) AS (
              SELECT l_suppkey, sum(l_extendedprice * (1 - l_discount)) FROM lineitem
-             WHERE l_shipdate >= '1995-01-01' AND l_shipdate < date('1995-01-01', '+3 months') GROUP BY l_suppkey)
+             WHERE l_shipdate >= date '1995-01-01' AND l_shipdate < date '1995-01-01' + interval '3' month
+             GROUP BY l_suppkey)
            SELECT s_suppkey, s_name, s_address, s_phone, total_revenue FROM supplier, revenue
            WHERE s_suppkey = supplier_no AND total_revenue = (SELECT max(total_revenue) FROM revenue)
            ORDER BY s_suppkey""",
@@ -179,7 +211,7 @@ QUERIES = {
     17: """SELECT sum(l_extendedprice) / 7.0 AS avg_yearly FROM lineitem, part
            WHERE p_partkey = l_partkey AND p_brand = 'Brand#23' AND p_container = 'MED BOX'
              AND l_quantity < (SELECT 0.2 * avg(l_quantity) FROM lineitem WHERE l_partkey = p_partkey)""",
-    18: """SELECT c_name, c_custkey, o_orderkey, o_orderdate, o_totalprice, sum(l_quantity) AS quantity
+    18: """SELECT c_name, c_custkey, o_orderkey, o_orderdate, o_totalprice, sum(l_quantity)
            FROM customer, orders, lineitem
            WHERE o_orderkey IN (SELECT l_orderkey FROM lineitem GROUP BY l_orderkey HAVING sum(l_quantity) > 100)
              AND c_custkey = o_custkey AND o_orderkey = l_orderkey
@@ -201,8 +233,8 @@ QUERIES = {
                WHERE ps_partkey IN (SELECT p_partkey FROM part WHERE p_name LIKE 'forest%')
                  AND ps_availqty > (
                    SELECT 0.5 * sum(l_quantity) FROM lineitem
-                   WHERE l_partkey = ps_partkey AND l_suppkey = ps_suppkey AND l_shipdate >= '1994-01-01'
-                     AND l_shipdate < date('1994-01-01', '+1 year')))
+                   WHERE l_partkey = ps_partkey AND l_suppkey = ps_suppkey AND l_shipdate >= date '1994-01-01'
+                     AND l_shipdate < date '1994-01-01' + interval '1' year))
              AND s_nationkey = n_nationkey AND n_name = 'FRANCE'
            ORDER BY s_name""",
     21: """SELECT s_name, count(*) AS numwait FROM supplier, lineitem l1, orders, nation
@@ -216,10 +248,11 @@ QUERIES = {
              AND s_nationkey = n_nationkey AND n_name = 'GERMANY'
            GROUP BY s_name ORDER BY numwait DESC, s_name LIMIT 100""",
     22: """SELECT cntrycode, count(*) AS numcust, sum(c_acctbal) AS totacctbal
-           FROM (SELECT substr(c_phone, 1, 2) AS cntrycode, c_acctbal FROM customer
-                 WHERE substr(c_phone, 1, 2) IN ('10', '11', '13')
+           FROM (SELECT substring(c_phone FROM 1 FOR 2) AS cntrycode, c_acctbal FROM customer
+                 WHERE substring(c_phone FROM 1 FOR 2) IN ('10', '11', '13')
                    AND c_acctbal > (SELECT avg(c_acctbal) FROM customer
-                                    WHERE c_acctbal > 0.00 AND substr(c_phone, 1, 2) IN ('10', '11', '13'))
+                                    WHERE c_acctbal > 0.00
+                                      AND substring(c_phone FROM 1 FOR 2) IN ('10', '11', '13'))
                    AND NOT EXISTS (SELECT * FROM orders WHERE o_custkey = c_custkey)) AS custsale
            GROUP BY cntrycode ORDER BY cntrycode""",
 }
