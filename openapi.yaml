@@ -234,6 +234,9 @@ paths:
         Applies a JSON merge patch (RFC 7396) to the settings of the stream. Set a label to null to remove it. Set
         `retention.age` or `retention.bytes` to null to remove that limit. The number of shards cannot be changed: a
         different value for `shards` returns 409 `fixed_field`.
+
+        Removing a column or changing its type returns 409 `column_in_use` while a view, a query, a subscription's filter
+        or a destination uses it.
       parameters:
         - $ref: "#/components/parameters/ifMatchStream"
       requestBody:
@@ -5430,9 +5433,9 @@ components:
       name: dead_letter
       in: query
       description: |
-        A stream for the records that are invalid JSON, are too large or lack their key. The other records are appended,
-        and the response counts both. The token needs the scope `streams:append` for both streams. A missing dead-letter
-        stream is created under the same conditions as the stream itself.
+        A stream for the records that are invalid JSON, are too large, lack their key or do not fit the stream's `columns`.
+        The other records are appended, and the response counts both. The token needs the scope `streams:append` for both
+        streams. A missing dead-letter stream is created under the same conditions as the stream itself.
 
         A dead letter has the headers `millrace-stream`, `millrace-reason` (an error code) and `millrace-error`, and in a
         batch `millrace-line` or `millrace-index`. An oversized value is cut into consecutive records with the headers
@@ -6108,6 +6111,70 @@ components:
         close_after: { $ref: "#/components/schemas/StreamCloseAfter" }
         tier: { $ref: "#/components/schemas/StreamTier" }
         table: { $ref: "#/components/schemas/StreamIsTable" }
+        columns:
+          description: |
+            The columns by name, each as an object or only its type. Every appended record must then be a JSON object that
+            fits them and has no other fields, or `null` with a key. Otherwise, the append gets 400 `column_mismatch`.
+            Fields that start with `_ab_cdc_` are not checked. SQL and filters use the types, and reject other column names.
+
+            Sources, queries and dead letters cannot be written to such a stream.
+          type: [object, "null"]
+          maxProperties: 1024
+          propertyNames: { $ref: "#/components/schemas/ColumnName" }
+          additionalProperties:
+            anyOf:
+              - { $ref: "#/components/schemas/ColumnType" }
+              - { $ref: "#/components/schemas/Column" }
+          examples:
+            - { id: { type: bigint, key: true }, units: { type: integer, required: true }, note: text }
+    ColumnName:
+      description: Up to 255 bytes. The names of a record's metadata, such as `_key` and `_ab_cdc_deleted_at`, are reserved.
+      type: string
+      minLength: 1
+      maxLength: 255
+    ColumnType:
+      description: |
+        `text`, `boolean`, `integer`, `bigint`, `numeric`, `double precision`, `date`, `timestamp`, `timestamptz`, `uuid`,
+        `json`, `enum`, or `numeric` with a precision of up to 38 and a scale, as in `numeric(10,2)`.
+      type: string
+      examples: [bigint, "numeric(10,2)"]
+    Column:
+      type: object
+      additionalProperties: false
+      required: [type]
+      properties:
+        type: { $ref: "#/components/schemas/ColumnType" }
+        required: { description: Whether the field must be present and not null., type: boolean }
+        key:
+          description: |
+            Whether the column is part of the record's key, which makes it required. The key is the text of one column, or
+            a JSON array of several in the order of the columns. It cannot have the type `json`, `numeric` or
+            `double precision`.
+          type: boolean
+        values:
+          description: The values of an `enum`, in ascending order. Other types cannot have this field.
+          type: array
+          minItems: 1
+          uniqueItems: true
+          items: { type: string }
+    ColumnPatch:
+      description: The fields of a `Column` to change. A new column needs `type`.
+      type: object
+      additionalProperties: false
+      properties:
+        type: { $ref: "#/components/schemas/ColumnType" }
+        required: { type: [boolean, "null"] }
+        key: { type: [boolean, "null"] }
+        values: { type: [array, "null"], minItems: 1, uniqueItems: true, items: { type: string } }
+    ColumnResponse:
+      description: A `Column`. The fields `required` and `key` are present only if true, and a key has no `required`.
+      type: object
+      required: [type]
+      properties:
+        type: { $ref: "#/components/schemas/ColumnType" }
+        required: { type: boolean }
+        key: { type: boolean }
+        values: { type: array, items: { type: string } }
     StreamIsTable:
       description: |
         Whether the stream is a table, which keeps the latest record of each key as a row, whatever its retention is.
@@ -6119,14 +6186,14 @@ components:
       properties:
         table: { description: "Whether the stream is a table. If it is not, only `columns` follows.", type: boolean }
         columns:
-          description: Empty unless a source has declared the columns.
+          description: Empty unless a user or a source has declared the columns, or those of a view's input.
           type: array
           items:
             type: object
             required: [name, type]
             properties:
               name: { type: string }
-              type: { description: "The type in the source, or else the JSON type.", type: [string, "null"] }
+              type: { description: "The declared type, or else the JSON type.", type: [string, "null"] }
         state: { description: "`starting`, `running`, `backoff`, or `unknown` if its node does not respond.", type: string }
         complete:
           description: |
@@ -6173,6 +6240,17 @@ components:
         close_after: { $ref: "#/components/schemas/StreamCloseAfter" }
         tier: { $ref: "#/components/schemas/StreamTier" }
         table: { $ref: "#/components/schemas/StreamIsTable" }
+        columns:
+          description: |
+            The columns to add or change. Null removes one column, or all of them. Stored records are not checked again.
+            Once the stream has records, its key columns cannot be replaced by others.
+          type: [object, "null"]
+          propertyNames: { $ref: "#/components/schemas/ColumnName" }
+          additionalProperties:
+            anyOf:
+              - { $ref: "#/components/schemas/ColumnType" }
+              - { $ref: "#/components/schemas/ColumnPatch" }
+              - { type: "null" }
     SQLResult:
       type: object
       required: [columns, rows, row_count, scanned, elapsed, warnings]
@@ -6885,6 +6963,10 @@ components:
             - { $ref: "#/components/schemas/TierResponse" }
             - { type: "null" }
         table: { description: Present and true if the stream is a table., type: boolean }
+        columns:
+          description: Present only if a user has declared columns. The stream's `/table` also shows those of a source or view.
+          type: object
+          additionalProperties: { $ref: "#/components/schemas/ColumnResponse" }
         content_type: { description: Present only if the stream has a fixed content type., type: string }
         expires_at: { description: Present only if the stream expires at a time., $ref: "#/components/schemas/Time" }
         close_after: { description: Present only if the stream closes when its writer is silent., $ref: "#/components/schemas/Duration" }
@@ -8433,6 +8515,8 @@ components:
         header: { description: The name of the invalid header., type: string }
         line: { description: "For NDJSON, the number of the invalid line, starting at 1.", type: integer }
         record: { description: "The index of the invalid record, starting at 0.", type: integer }
+        field: { description: "For `column_mismatch`, the field that does not fit. For `column_in_use`, the column.", type: string }
+        expected: { description: "For `column_mismatch`, the type of the column. Absent if the field is not a column.", type: string }
         lines: { description: "For an upload, the number of lines that were processed, counted from the start of the body.", type: integer }
         appended: { description: "For an upload, the number of records that the processed lines produced.", type: integer }
         position:
@@ -8534,6 +8618,7 @@ components:
         - bad_page_token
         - empty_body
         - key_not_found
+        - column_mismatch
         - too_many_shards
         - unauthenticated
         - forbidden
@@ -8568,6 +8653,7 @@ components:
         - catalog_failed
         - stream_replaced
         - stream_in_use
+        - column_in_use
         - stream_closed
         - content_type_mismatch
         - stale_stream_seq
@@ -8647,6 +8733,7 @@ x-problem-codes:
   bad_page_token: { status: 400, title: "Invalid page token", retryable: false }
   empty_body: { status: 400, title: "Empty request body", retryable: false }
   key_not_found: { status: 400, title: "Record key not found at key_pointer", retryable: false }
+  column_mismatch: { status: 400, title: "Record does not fit the stream's columns", retryable: false }
   too_many_shards: { status: 400, title: "Too many shards to read in one request", retryable: false }
   unauthenticated: { status: 401, title: "Authentication required", retryable: false }
   forbidden: { status: 403, title: "Permission denied", retryable: false }
@@ -8681,6 +8768,7 @@ x-problem-codes:
   catalog_failed: { status: 503, title: "Metadata catalog unavailable", retryable: true }
   stream_replaced: { status: 410, title: "Stream was deleted or recreated", retryable: false }
   stream_in_use: { status: 409, title: "Stream is in use", retryable: false }
+  column_in_use: { status: 409, title: "Column is in use", retryable: false }
   stream_closed: { status: 409, title: "Stream is closed", retryable: false }
   content_type_mismatch: { status: 409, title: "Content type does not match the stream", retryable: false }
   stale_stream_seq: { status: 409, title: "Stream-Seq is not greater than the previous one", retryable: false }
