@@ -830,7 +830,9 @@ const DEDUPLICATED_FOR_MS = { producer: 23 * UNITS_MS.h, key: 9 * UNITS_MS.m };
 /** The approximate memory overhead of a buffered record. */
 const RECORD_OVERHEAD_BYTES = 400;
 /** The error codes for which a part of the batch can still succeed. */
-const BAD_CONTENT = ["record_too_large", "body_too_large", "batch_too_large", "bad_json", "bad_value", "wrong_type"];
+const BAD_CONTENT = [
+  "record_too_large", "body_too_large", "batch_too_large", "bad_json", "bad_value", "wrong_type", "column_mismatch",
+];
 
 /** @param {NewRecord} record */
 function encodeRecord({ value, key, headers, contentType, ...unknown }) {

@@ -310,7 +310,7 @@ codes() -> [
     stream_replaced, stream_in_use, subscription_not_found, wrong_delivery, too_many_consumers, bad_ack_id,
     attempt_not_found, connector_not_found, connector_type_not_found, connector_refused, connector_program_failed,
     invalid_sql, sql_unknown_stream, sql_failed, sql_limit_exceeded, sql_busy, sql_unavailable,
-    inbox_not_found, invalid_signature,
+    column_mismatch, column_in_use, inbox_not_found, invalid_signature,
     query_not_found, view_not_found, row_not_found, view_stopped, row_recomputed,
     secret_missing, token_not_found, last_admin, trimmed, beyond_tail, tail_moved, sequence_reused, sequence_too_old,
     sequence_gap, stale_producer, producers_full, idempotency_mismatch, idempotency_in_progress, idempotency_full,

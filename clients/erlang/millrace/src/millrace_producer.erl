@@ -553,7 +553,7 @@ settled(#batch{count = Count, size = Size, largest = Largest} = Batch, {ok, _} =
 settled(#batch{sequence = Sequence} = Batch, {error, #{code := Code}} = Result, #state{sequence = Next} = State)
   when Sequence =:= Next - 1,
        Code =:= record_too_large orelse Code =:= body_too_large orelse Code =:= batch_too_large orelse Code =:= bad_json
-       orelse Code =:= bad_value orelse Code =:= wrong_type ->
+       orelse Code =:= bad_value orelse Code =:= wrong_type orelse Code =:= column_mismatch ->
     isolate(Batch, Result, State#state{sequence = Sequence, proven = {0, 0, 0}});
 settled(Batch, {error, Failure}, State) ->
     Noted = report(Batch, {error, Failure}, State#state{is_torn = true}),

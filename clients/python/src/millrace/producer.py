@@ -43,7 +43,8 @@ LOG_INTERVAL = 10
 """The minimum number of seconds between log messages about failed records."""
 REQUEST_TOO_LARGE = {"body_too_large", "batch_too_large"}
 BAD_CONTENT = {
-    "record_too_large", "bad_json", "bad_value", "wrong_type", "missing_field", "unknown_field", *REQUEST_TOO_LARGE}
+    "record_too_large", "bad_json", "bad_value", "wrong_type", "missing_field", "unknown_field", "column_mismatch",
+    *REQUEST_TOO_LARGE}
 """Error codes for which a part of the request can still succeed."""
 
 
