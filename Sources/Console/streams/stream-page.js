@@ -9,7 +9,7 @@ import { can } from "../core/session.js";
 import { canOpen } from "../core/shell.js";
 import { neighbours, watchUsers } from "../pipeline/neighbours.js";
 import { actionMenu } from "../ui/action-menu.js";
-import { badge, button, emptyState, facts, notice, pageHeader, stats, tabs } from "../ui/basics.js";
+import { badge, button, emptyState, facts, notice, pageHeader, section, stats, tabs } from "../ui/basics.js";
 import { sparkline } from "../ui/chart.js";
 import { curlButton } from "../ui/copy.js";
 import { watchProblems } from "../ui/problems.js";
@@ -208,7 +208,26 @@ function settingsTab(stream, request) {
         ["Incarnation", incarnation],
       ]),
     ),
+    stream.columns && columnsSection(stream.columns),
   ];
+}
+
+/** @param {NonNullable<Stream["columns"]>} columns */
+function columnsSection(columns) {
+  return section(
+    { title: "Columns", description: "Appends that do not fit these columns are rejected." },
+    table({
+      label: "Columns",
+      rows: Object.entries(columns).map(([name, column]) => ({ name, ...column })),
+      key: column => column.name,
+      columns: [
+        { title: "Name", cell: column => column.name },
+        { title: "Type", grow: true, cell: ({ type, values }) => (values ? `${type} (${values.join(", ")})` : type) },
+        { title: "Required", cell: column => (column.required || column.key ? "Yes" : "No") },
+        { title: "Key", cell: column => (column.key ? "Yes" : "No") },
+      ],
+    }),
+  );
 }
 
 /** @param {string} name @param {URLSearchParams} query @param {AbortSignal} signal */

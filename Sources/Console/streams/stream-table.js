@@ -26,6 +26,7 @@ import { table } from "../ui/table.js";
  * @property {{local: string} | null} [tier] Null if tiering was turned off.
  * @property {boolean} [closed]
  * @property {boolean} [table]
+ * @property {Record<string, {type: string, required?: boolean, key?: boolean, values?: string[]}>} [columns]
  * @property {string | null} [captured_by] The source that keeps the table equal to a database. Clients cannot append.
  * @property {string} [content_type]
  * @property {string} [expires_at]

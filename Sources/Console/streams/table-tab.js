@@ -16,7 +16,7 @@ const LIVE_SHARDS_MAX = 64;
 /** @param {{name: string, type: string | null}[]} columns */
 function columnsSection(columns) {
   return section(
-    { title: "Columns", description: "As declared by the source." },
+    { title: "Columns", description: "As declared by the source or in the stream's settings." },
     table({
       label: "Columns",
       rows: columns,

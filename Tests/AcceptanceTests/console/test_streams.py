@@ -68,6 +68,19 @@ def test_create_and_edit(console, server, stream, name):
     assert changed["labels"] == {"note": "two\nlines"} and changed["limits"]["stored_bytes"] == str(5 << 20)
 
 
+def test_declared_columns_are_shown_and_survive_an_edit(console, server, name):
+    columns = {"id": {"type": "bigint", "key": True}, "level": {"type": "enum", "values": ["low", "high"]}}
+    server.create(name, {"columns": columns})
+    page = console.open(server, f"/console/streams/{name}?tab=settings")
+    expect(page.get_by_role("table", name="Columns").get_by_role("cell")).to_have_text(
+        ["id", "bigint", "Yes", "Yes", "level", "enum (low, high)", "No", "No"])
+    console.click("Edit")
+    console.fill({"Keep at most": "2 GiB"})
+    console.click("Save")
+    console.see("Saved the settings")
+    assert server.get(f"/v1/streams/{name}").json["columns"] == columns
+
+
 @pytest.mark.long
 def test_a_shorter_retention_is_confirmed_with_the_number_of_records(console, server, stream):
     server.append_lines(stream, [{"n": n} for n in range(3)])
