@@ -2,7 +2,7 @@
 """Runs benchmarks by name and prints Markdown tables. The raw results are saved in bench/results/NAME.json.
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
-    bench/run.sh realistic-append|sustained-keys|keyed-batch|pages|compression|append-instructions
+    bench/run.sh realistic-append|sustained-keys|keyed-batch|checked-batch|pages|compression|append-instructions
     bench/run.sh background|application
     bench/run.sh pull|consume-sse|webhooks|webhook-scaling|ingest|subscriptions|inflight
     bench/run.sh short-streams|protocol-append|cluster-short-streams

@@ -13,6 +13,9 @@ KEYS = 10_000
 RECORDS_PATH = "/v1/streams/s00000/records"
 PAGE_RECORD_BYTES = 240
 PAGE_RECORDS = 500_000
+COLUMNS = {"id": {"type": "text", "required": True}, "type": {"type": "enum", "values": ["order.new", "order.updated"]},
+           "version": {"type": "integer", "required": True}, "paid": "boolean", "line0": "json", "note": "text"}
+"""The fields of the load generator's records of 256 B."""
 
 
 @dataclass(frozen=True)
@@ -101,6 +104,26 @@ def keyed_batches() -> Report:
     return report
 
 
+def append_checked_batches(server: Any, columns: dict[str, Any] | None, keyed: bool) -> dict[str, Any]:
+    """A stream with columns takes its keys from a key column, and one without them from `key_pointer`."""
+    if columns and keyed:
+        columns = columns | {"id": {"type": "text", "key": True}}
+    server.call("PUT", "/v1/streams/s00000", {"shards": SHARDS, "columns": columns})
+    return send_batches(server, keyed and not columns)
+
+
+def checked_batches() -> Report:
+    report = Report(f"NDJSON batches of 100 records of 256 B to {SHARDS} shards, with and without declared columns")
+    pairs = [("unchecked", "columns", False), ("key_pointer", "key column", True)]
+    interleave(report, [
+        (label, Millrace, functools.partial(append_checked_batches, columns=columns, keyed=keyed))
+        for unchecked, checked, keyed in pairs for label, columns in [(unchecked, None), (checked, COLUMNS)]])
+    for unchecked, checked, _ in pairs:
+        report.rates([unchecked, checked], unchecked, records=True)
+        report.check(f"{checked}, × {unchecked}", report.ratio(checked, unchecked, "records_per_second"), least=0.7)
+    return report
+
+
 def fill_for_pages(server: Any, records: int = PAGE_RECORDS) -> None:
     server.make_streams(1, SHARDS)
     loads.fill(server, records, PAGE_RECORD_BYTES, KEYS)
@@ -126,4 +149,4 @@ def pages() -> Report:
     return report
 
 
-ALL = {"realistic-append": appends, "keyed-batch": keyed_batches, "pages": pages}
+ALL = {"realistic-append": appends, "keyed-batch": keyed_batches, "checked-batch": checked_batches, "pages": pages}
