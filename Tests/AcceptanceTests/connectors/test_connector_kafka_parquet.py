@@ -21,6 +21,7 @@ from support.bucket_service import KEY_ID, SECRET, service
 from support.connectors import ConnectorServer
 from support.copies import problems_of
 from support.polling import until
+from support.query_api import create
 from support.server import PATIENCE, drawn_seed
 
 PARTITIONS = range(4)  # the mock's default
@@ -219,6 +220,20 @@ def test_a_bucket_has_each_record_once_after_a_reset_and_a_replacement(millrace,
     patch(millrace, "out", where="id < 5")
     millrace.act("out", "reset?replace=true")
     until(lambda: rows() == [(number, "1.50") for number in range(5)])
+
+
+def test_a_view_keeps_the_types_of_its_input(millrace, tmp_path):
+    millrace.create("sales", {"table": True, "columns": {
+        "id": {"type": "bigint", "key": True}, "sold": "timestamptz", "day": "date", "price": "numeric(10,2)",
+        "paid": "boolean"}})
+    millrace.append("sales", {"id": 1, "sold": "2026-01-02T04:04:05+01:00", "day": "2026-01-02", "price": 9.5,
+                              "paid": True})
+    create(millrace, "views", "report", "SELECT id, sold, day, price, paid, price * 3 AS triple FROM sales")
+    millrace.connect("out", "destination-parquet", {"path": str(tmp_path), "flush_seconds": 0}, stream="report")
+    assert until(lambda: parquet_rows(tmp_path / "report", "typeof(COLUMNS('^(sold|day|price|paid)$'))")) == [
+        ("TIMESTAMP WITH TIME ZONE", "DATE", "DECIMAL(10,2)", "BOOLEAN")]
+    values = "epoch(sold), CAST(day AS text), CAST(price AS text), paid, triple, _airbyte_meta"
+    assert parquet_rows(tmp_path / "report", values) == [(1767323045, "2026-01-02", "9.50", True, 28.5, None)]
 
 
 def test_a_captured_table_keeps_the_types_of_its_database(millrace, postgres, tmp_path):

@@ -12,6 +12,7 @@ import pytest
 
 from support.connectors import OURS, ConnectorServer
 from support.polling import until
+from support.query_api import create
 from support.server import LONG
 
 # A program that is silent for 20 s is taken for one that answers only at the end.
@@ -42,6 +43,24 @@ def rows(connection, query):
         return [tuple(row) for row in connection.execute(query).fetchall()]
     except Exception:  # each database has its own
         return []
+
+
+def test_a_view_keeps_the_types_of_its_input_in_postgres(server, postgres):
+    database = postgres.create_database()
+    server.create("sales", {"table": True, "columns": {
+        "id": {"type": "bigint", "key": True}, "sold": "timestamptz", "day": "date", "price": "numeric(10,2)",
+        "paid": "boolean"}})
+    server.append("sales", {"id": 1, "sold": "2026-01-02T04:04:05+01:00", "day": "2026-01-02", "price": 9.5,
+                            "paid": True})
+    create(server, "views", "report", "SELECT id, sold, day, price, paid, price * 3 AS triple FROM sales")
+    server.connect("out", "destination-postgres", postgres.config(database), stream="report", target="report",
+                   mode="append_dedup", primary_key=[["id"]])
+    types = ", ".join(f"pg_typeof({name})::text" for name in ("sold", "day", "price", "paid", "triple"))
+    with postgres.connect(database) as connection:
+        assert until(lambda: rows(connection, f"SELECT {types} FROM report")) == [
+            ("timestamp with time zone", "date", "numeric", "boolean", "numeric")]
+        assert rows(connection, "SELECT extract(epoch FROM sold), day::text, price, paid, triple FROM report") == [
+            (1767323045, "2026-01-02", 9.5, True, 28.5)]
 
 
 def test_a_record_is_soon_in_each_destination(server, postgres, tmp_path):

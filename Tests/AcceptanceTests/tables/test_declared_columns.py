@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 
 from support import log_source, scripted_source
-from support.copies import perform_action, problems_of
+from support.copies import perform_action, problems_of, wait_for_no_problems, wait_for_problem
 from support.log_source import Log, change, columns
 from support.polling import until
 from support.query_api import append, create, rows, wait_for, wait_for_records
@@ -18,6 +18,10 @@ INTEGER = {"type": "integer"}
 
 def scale(places):
     return {"type": "number", "millrace": {"scale": places}}
+
+
+def typed(json_type, database_type):
+    return {"type": json_type, "millrace": {"type": database_type}}
 
 
 @pytest.fixture
@@ -33,7 +37,7 @@ def capture(server, directory, **tables):
     for table in tables:
         server.create(table, {"table": True})
     assert server.request("PUT", "/v1/connectors/in", log.settings).status == 201
-    log.commit(*(columns(table, id=INTEGER, **declared) for table, declared in tables.items()))
+    log.commit(*(columns(table, **{"id": INTEGER, **declared}) for table, declared in tables.items()))
     for table in tables:
         wait_for(server, f"/v1/streams/{table}/table", lambda status: status.get("columns"))
     return log
@@ -203,6 +207,55 @@ def test_a_dropped_column_is_a_problem_only_for_the_table_that_it_is_read_from(s
     log.commit(columns("u", id=INTEGER))
     wait_for(server, "/v1/views/from-u", lambda view: "name of u" in " ".join(view["warnings"]))
     assert server.get("/v1/views/from-t").json["warnings"] == []
+
+
+def test_a_misspelled_column_of_a_database_table_is_rejected(server, tmp_path):
+    capture(server, tmp_path, t={"id": typed("integer", "integer"), "note": typed("string", "text")})
+    create(server, "views", "notes", "SELECT id, note FROM t")
+    for table in "t", "notes":
+        for method, path in ("POST", "/v1/sql"), ("PUT", "/v1/views/wrong"):
+            response = server.request(method, path, {"sql": f"SELECT id, nte FROM {table}"})
+            assert response.status == 422 and "nte" in response.json["detail"], response
+
+
+@pytest.mark.parametrize("event", ["renamed", "restored", "retyped"])
+def test_a_view_stops_at_a_changed_column_and_loses_nothing(server, tmp_path, event):
+    def act(method, suffix, body=None):
+        response = server.request(method, f"/v1/views/v{suffix}", body)
+        assert response.status == 200, response
+
+    integer, text = typed("integer", "integer"), typed("string", "text")
+    log = capture(server, tmp_path, t={"id": integer, "size": integer})
+    load(server, log, t=[{"size": 1}])
+    create(server, "views", "v", "SELECT id, size FROM t")
+    create(server, "views", "unaffected", "SELECT id FROM t")
+    create(server, "queries", "q", "SELECT id, size FROM t", tables=["t"], into="results")
+    assert rows(server, "v") == {"0": {"id": 0, "size": 1}}
+    wait_for_records(server, "results", 1)
+
+    name, declared, values = ("size", text, ["1", "2"]) if event == "retyped" else ("amount", integer, [1, 2])
+    log.commit(columns("t", id=integer, **{name: declared}))
+    load(server, log, t=[{name: value} for value in values])
+    until(lambda: len(rows(server, "unaffected")) == 2)
+    for path in "/v1/views/v", "/v1/queries/q":
+        wait_for(server, path, lambda status: status["state"] == "failed")
+    problem = wait_for_problem(server, "v", "query_column_changed")
+    for stream in "v", "results":
+        assert [record["value"] for record in server.read_all(stream)] == [{"id": 0, "size": 1}]
+
+    if event == "renamed":
+        act("PATCH", "?rebuild=true", {"sql": "SELECT id, amount AS size FROM t"})
+        act("POST", ":reset")
+    elif event == "retyped":
+        perform_action(server, problem)
+    else:
+        log.commit(columns("t", id=integer, size=integer))
+        load(server, log, t=[{"size": value} for value in values])
+        until(lambda: "size" in rows(server, "t")["1"])
+        act("POST", ":resume")
+    wait_for(server, "/v1/views/v", lambda view: view["state"] == "running")
+    assert rows(server, "v") == {str(n): {"id": n, "size": value} for n, value in enumerate(values)}
+    wait_for_no_problems(server, "v")
 
 
 def test_comparing_with_case_causes_a_warning_if_the_source_ignores_it(server, tmp_path):

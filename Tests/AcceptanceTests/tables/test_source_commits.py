@@ -161,6 +161,9 @@ def test_readers_learn_of_a_failed_source_and_operators_of_a_dropped_column(serv
     log.commit(columns("t", id={"type": "integer"}, amount={"type": "number"}))
     until(lambda: kinds(problems(server)), accept=lambda found: found == {("query_column_changed", "sum")})
     assert "total" in server.get("/v1/views/sum").json["warnings"][0]
+    log.commit(change("t", {"id": 2, "amount": 5}))
+    wait_for(server, "/v1/views/sum", lambda view: view["state"] == "failed")
+    until(lambda: kinds(problems(server)), accept=lambda found: found == {("query_column_changed", "sum")})
     until(lambda: "warnings" not in server.get("/v1/views/ids/rows").json)
 
 
