@@ -238,11 +238,7 @@ import Wire
   @Test(arguments: [
     ("SELECT id FROM orders WHERE totl > 1", "Did you mean total?"),
     ("SELECT USERID FROM cases", "Did you mean userId?"),
-    ("SELECT id FROM orders WHERE id IN ('1')", "contains numbers but is compared with text"),
-    ("SELECT id FROM orders WHERE items->0 = 'x'", "->>"),
-    ("SELECT n FROM numbers WHERE _offset < 6 AND n < 0", "beyond 64 bits"),
     ("SELECT o.name FROM orders o JOIN users u ON u.id = o.user", "name does not occur"),
-    ("SELECT id FROM orders WHERE paid = 'true'", "without quotes"),
     ("SELECT id FROM orders WHERE items = 'x'", "objects or arrays"),
     ("SELECT n, m FROM decimals", "n contains numbers with more than 17 digits"),
     ("SELECT id * 2 AS total FROM orders WHERE total > 2", "has a field total"),
@@ -260,6 +256,14 @@ import Wire
     ("_time > unixepoch()", "looks like"),
     ("id = NULL OR total > 0", "IS NULL"),
     ("ms(user) > 0", "not a time"),
+    ("id IN ('1')", "id is a number"), ("paid = 'true'", "a boolean"),
+    ("user < id", "user is text"),
+    ("items->0 = 'x'", "->>"), ("sqrt(-id) > 0", "no finite result"),
+    ("id * 9223372036854775807 > 0", "Integer overflow"),
+    ("(id * 1000)::numeric(4, 1) > 0", "too large"),
+    ("id = (SELECT id FROM orders)", "several rows"),
+    ("user IN (SELECT id FROM orders)", "compared with numbers in id"),
+    ("EXISTS (SELECT 1 FROM numbers WHERE _offset < 6 AND n < -1e99)", "beyond 64 bits"),
   ])
   func rejectsAConditionThatWouldMislead(condition: String, message: String) throws {
     let error = try #require(host.error("SELECT id FROM orders WHERE \(condition)"))

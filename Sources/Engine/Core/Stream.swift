@@ -17,7 +17,7 @@ package struct StreamSpec: Sendable, Equatable {
   package var tier: TierPolicy?
   /// The name of the token that created the stream. Nil if that is unknown.
   package var createdBy: String?
-  /// Nil unless a source has declared them.
+  /// Nil unless a source or a user has declared them.
   package var columns: StreamColumns?
   package init(
     shardCount: Int = 1, retention: Retention = Retention(age: nil, bytes: nil),
@@ -65,6 +65,8 @@ package struct StreamFields: Sendable, Equatable {
   /// The local window of a tiered stream, where nil turns tiering off.
   package var tierLocal: Field<Duration?> = .absent
   package var isTable: Field<Bool> = .absent
+  /// The JSON Schema of each column to declare, where null removes one. Nil removes all.
+  package var columns: Field<JSONObject?> = .absent
   /// Whether a new stream gets `StreamSpec.defaultHistoryAge`, as a table does.
   package var isHistory = false
   /// Applies only to a new stream.
@@ -89,6 +91,10 @@ package final class Stream: Sendable {
   package let view: ContinuousQuery?
   /// Keeps the current row of each key, if the stream is declared as a table.
   package let table: ContinuousQuery?
+  /// Those of `spec`, or those that the view has derived from its inputs.
+  package let columns: StreamColumns?
+  /// Whether the records have no fields other than `columns`.
+  let hasCompleteColumns: Bool
   /// When the expiry was set. With an idle TTL, it advances to the time of a recent use.
   package let usedAt: Timestamp
   /// Nil unless the stream is in the catalog.
@@ -113,6 +119,10 @@ package final class Stream: Sendable {
   ) {
     self.view = view
     self.table = table
+    let schema = view?.resultSchema
+    columns = spec.columns ?? StreamColumns(schema: schema, following: nil)
+    hasCompleteColumns =
+      spec.columns?.hasDatabaseTypes ?? (schema?["additionalProperties"] == false)
     self.usedAt = usedAt ?? createdAt
     self.schedule = schedule
     self.erasures = erasures

@@ -20,6 +20,7 @@ package enum ErrorCode: String, CaseIterable, Sendable {
   case badPageToken = "bad_page_token"
   case emptyBody = "empty_body"
   case keyNotFound = "key_not_found"
+  case columnMismatch = "column_mismatch"
   case tooManyShards = "too_many_shards"
   case unauthenticated
   case forbidden
@@ -54,6 +55,7 @@ package enum ErrorCode: String, CaseIterable, Sendable {
   case catalogFailed = "catalog_failed"
   case streamReplaced = "stream_replaced"
   case streamInUse = "stream_in_use"
+  case columnInUse = "column_in_use"
   case forceRequired = "force_required"
   case streamClosed = "stream_closed"
   case contentTypeMismatch = "content_type_mismatch"
@@ -170,6 +172,7 @@ extension ErrorCode {
     case .badCursor: Row(400, "Invalid cursor")
     case .badPageToken: Row(400, "Invalid page token")
     case .emptyBody: Row(400, "Empty request body")
+    case .columnMismatch: Row(400, "Record does not fit the stream's columns")
     case .keyNotFound: Row(400, "Record key not found at key_pointer")
     case .tooManyShards: Row(400, "Too many shards to read in one request")
     case .unauthenticated: Row(401, "Authentication required")
@@ -203,6 +206,7 @@ extension ErrorCode {
     case .catalogFailed: Row(503, "Metadata catalog unavailable", retryable: true)
     case .streamReplaced: Row(410, "Stream was deleted or recreated")
     case .streamInUse: Row(409, "Stream is in use")
+    case .columnInUse: Row(409, "Column is in use")
     case .forceRequired: Row(409, "Request would lose or duplicate data")
     case .streamClosed: Row(409, "Stream is closed")
     case .contentTypeMismatch: Row(409, "Content type does not match the stream")

@@ -92,6 +92,8 @@ final class QueryRun {
   private var watchedOutputs: [(shard: Shard, watch: Shard.TrimWatch, failure: QueryFailure)] = []
   /// The stream that had the dead-letter stream's name when the run claimed its targets.
   private var claimedDeadLetters: ConnectorSpec.Use?
+  /// The `CatalogLedger.version` at which the columns of the inputs were last checked.
+  private var checkedCatalogVersion = -1
   private var lastStepBytes = 0
   /// Whether the last step was far from full, so that it has left no backlog.
   private var isSmallStep = false
@@ -362,7 +364,10 @@ final class QueryRun {
     source?.next(isForced: progress.state.sweep != nil) { [weak self] event in
       guard let self else { return }
       switch event {
-      case .step(let step): evaluate(step, after: progress)
+      case .step(let step):
+        // A source declares its columns before it appends the records that have them.
+        if let failure = columnFailure() { return fail(failure) }
+        evaluate(step, after: progress)
       case .failed(.trimmed(let stream, _, _))
       where query.kind == .view && plan?.hasSourceTable == true
         && plan?.inputs.contains { $0.stream == stream && $0.readsRows } == true
@@ -438,6 +443,14 @@ final class QueryRun {
     do { _ = try outputs() } catch { if !error.isTemporary { return error } }
     let input = query.spec.inputs.first { engine.stream(of: $0.stream) == nil }
     return input.map { .deleted($0.stream.name, role: "input") }
+  }
+
+  private func columnFailure() -> QueryFailure? {
+    let version = engine.catalog.ledger.version
+    guard version != checkedCatalogVersion else { return nil }
+    checkedCatalogVersion = version
+    return ChangedColumn.all(in: plan?.inputs ?? [], of: query, settings.current.definition, engine)
+      .compactMap(\.failure).first
   }
 
   private func evaluate(_ planned: ContinuousStep, after progress: QueryProgress) {

@@ -90,9 +90,7 @@ extension QuerySettings {
     definition.publishesCommits = storage?["commits"] == true
     definition.declaredTables = (storage?["columns"]?.asObject ?? [:]).map { table, columns in
       let declared = (columns.asObject ?? [:]).map {
-        DeclaredColumn(
-          name: $0, scale: $1["scale"]?.asInteger.map { Int($0) },
-          ignoresCase: $1["ignores_case"] == true)
+        DeclaredColumn(name: $0, schema: ["millrace": $1])
       }
       return DeclaredTable(name: table, columns: declared)
     }
@@ -201,14 +199,14 @@ extension QuerySettings {
 
 extension DeclaredTable {
   fileprivate var stored: JSONValue {
-    var members = JSONObject()
-    for column in columns {
-      members[column.name] = [
-        "scale": column.scale.map(JSONValue.int) ?? .null,
-        "ignores_case": .bool(column.ignoresCase),
-      ]
-    }
-    return .object(members)
+    .object(
+      JSONObject(
+        columns.map { column in
+          var details = column.details
+          // A node of the previous release does not read `any_scale` here.
+          (details["scale"], details["any_scale"]) = (column.scale.map(JSONValue.int), .none)
+          return (column.name, .object(details))
+        }))
   }
 }
 

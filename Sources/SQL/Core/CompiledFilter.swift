@@ -21,7 +21,9 @@ package final class CompiledFilter {
       (spec.pinned, .pinned), (spec.condition, .condition), (spec.projection, .projection),
     ]
     var stages: [FilterStage] = []
-    for case (let text?, let clause) in texts { stages.append(try FilterStage(text, clause)) }
+    for case (let text?, let clause) in texts {
+      stages.append(try FilterStage(text, clause, of: spec.table))
+    }
     self.stages = stages
     usesHeaders = stages.contains(where: \.statement.usesHeaders)
   }
@@ -74,7 +76,9 @@ extension SQLText {
   static let filterTable = "_record"
 
   /// Wraps one expression of a filter in a statement, and rejects what a filter cannot contain.
-  init(filter expression: String, in clause: SQLError.Clause) throws(SQLError) {
+  init(filter expression: String, in clause: SQLError.Clause, of table: DeclaredTable?)
+    throws(SQLError)
+  {
     guard expression.utf8.count <= CompiledFilter.textBytesMax else {
       throw SQLError(
         .invalid,
@@ -90,14 +94,16 @@ extension SQLText {
       : SQLText(
         expression, in: clause, prefix: "SELECT _offset FROM \(Self.filterTable) WHERE (",
         suffix: "\n)")
-    self = try written.boundAsFilter()
+    self = try written.boundAsFilter(of: table)
   }
 
   /// Binding can introduce aggregates and calls that a filter cannot contain, so both forms are checked.
-  func boundAsFilter(subject: String = "A filter") throws(SQLError) -> SQLText {
+  func boundAsFilter(of table: DeclaredTable? = nil, subject: String = "A filter") throws(SQLError)
+    -> SQLText
+  {
     try checkTokens()
     try checkIsFilter(subject: subject)
-    let bound = try Binder.bind(self)
+    let bound = try Binder.bind(self) { $0 == Self.filterTable ? table : nil }
     if bound.unparsedToken == nil { try bound.checkIsFilter(subject: subject) }
     return bound
   }
@@ -123,12 +129,14 @@ private final class FilterStage {
   /// The output that a failure counts as, in addition to its message.
   private static let failureBytes = 16
 
-  init(_ expression: String, _ clause: SQLError.Clause) throws(SQLError) {
-    let text = try SQLText(filter: expression, in: clause)
+  init(_ expression: String, _ clause: SQLError.Clause, of table: DeclaredTable?) throws(SQLError) {
+    let text = try SQLText(filter: expression, in: clause, of: table)
     self.clause = clause
     let connection = try SQLConnection(isDeterministic: true)
     connection.isTicket = clause == .pinned
-    statement = try CompiledStatement(text, on: connection, source: source)
+    statement = try CompiledStatement(text, on: connection, source: source) { _ in
+      table?.columns ?? []
+    }
     encoder = clause == .projection ? RowEncoder(projection: statement) : nil
   }
 

@@ -138,6 +138,9 @@ package final class CompiledStatement {
     guard !connection.isTicket else {
       throw text.error("An expression is nested too deeply for a ticket. Simplify it.", at: 0)
     }
+    guard !text.rejectsMistakes else {
+      throw text.error("An expression is nested too deeply. Split it with WITH.", at: 0)
+    }
     connection.checks.notes.insert(StatementRewriter.uncheckedNote)
   }
 

@@ -63,6 +63,7 @@ final class StatementRun {
       }
       unreported = nil
       try statement.checkQuotedNames()
+      try connection.checks.requireNoFaults()
       try send()
       encoder.noteBooleans()
       return statement.takeObservations()

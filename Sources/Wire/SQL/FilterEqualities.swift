@@ -17,3 +17,24 @@ package enum FilterConstant: Hashable, Sendable {
   /// Equals every spelling of the number. JSON's `true` and `false` count as 1 and 0.
   case integer(Int64)
 }
+
+extension FilterEqualities {
+  /// Has each integer as a number and as text, because SQL converts such a value for a ticket, and
+  /// otherwise reports it.
+  package var inBothTypes: FilterEqualities {
+    var result = self
+    for (field, constants) in self where field != .key {
+      for constant in constants {
+        switch constant {
+        case .integer(let number): result[field]?.insert(.text(Array(String(number).utf8)))
+        case .text(let bytes):
+          guard let number = Int64(String(decoding: bytes, as: UTF8.self)),
+            String(number).utf8.elementsEqual(bytes)
+          else { continue }
+          result[field]?.insert(.integer(number))
+        }
+      }
+    }
+    return result
+  }
+}

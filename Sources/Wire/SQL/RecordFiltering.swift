@@ -10,13 +10,18 @@ package struct FilterSpec: Hashable, Sendable {
   package var condition: String?
   /// The `select` list, whose result replaces the record's value with a JSON object.
   package var projection: String?
+  /// The columns of the stream that is read, which give the expressions their types. They are never stored.
+  package var table: DeclaredTable?
 
   /// Returns nil if there is no expression.
-  package init?(pinned: String? = nil, condition: String?, projection: String?) {
+  package init?(
+    pinned: String? = nil, condition: String?, projection: String?, table: DeclaredTable? = nil
+  ) {
     guard pinned != nil || condition != nil || projection != nil else { return nil }
     self.pinned = pinned
     self.condition = condition
     self.projection = projection
+    self.table = table
   }
 
   /// Compares bytes, as SQL does. `String` would treat the composed and decomposed forms of a character as equal.
@@ -26,7 +31,7 @@ package struct FilterSpec: Hashable, Sendable {
       return left.utf8.elementsEqual(right.utf8)
     }
     return isSame(left.pinned, right.pinned) && isSame(left.condition, right.condition)
-      && isSame(left.projection, right.projection)
+      && isSame(left.projection, right.projection) && left.table == right.table
   }
 }
 
@@ -73,7 +78,8 @@ package protocol FilterEvaluator: AnyObject, Sendable {
   /// Checks the syntax, functions and size of `spec` without evaluating a record.
   func check(_ spec: FilterSpec, reply: @escaping @Sendable (SQLError?) -> Void)
 
-  /// Finds equalities that hold for every record which matches the condition of `spec`. Any of them may be omitted.
+  /// Finds equalities that hold for every record which matches the condition of `spec`, or else its pinned one. Any
+  /// of them may be omitted.
   func findEqualities(
     in spec: FilterSpec, reply: @escaping @Sendable (Result<FilterEqualities, SQLError>) -> Void)
 

@@ -1,7 +1,12 @@
 // What records, names and columns mean to a table, which consists of the latest record of each key.
 
-/// A column that a source has declared for a stream.
-package struct DeclaredColumn: Sendable, Equatable {
+/// A column that a source or a user has declared for a stream.
+package struct DeclaredColumn: Sendable, Hashable {
+  /// SQL treats a decimal without a fixed scale like MySQL's widest, `DECIMAL(65, 30)`.
+  package static let anyScale = 30
+  /// Starts the names of the fields that change data capture adds to a row.
+  package static let changeFieldPrefix = "_ab_cdc_"
+
   package var name: String
   /// The number of digits after the point, if the column is a decimal.
   package var scale: Int?
@@ -14,18 +19,46 @@ package struct DeclaredColumn: Sendable, Equatable {
   /// Whether the column is part of the key that identifies the input's rows.
   package var isKey = false
 
-  package init(name: String, scale: Int? = nil, ignoresCase: Bool = false) {
-    (self.name, self.scale, self.ignoresCase) = (name, scale, ignoresCase)
+  package init(name: String, scale: Int? = nil, ignoresCase: Bool = false, type: String? = nil) {
+    (self.name, self.scale, self.ignoresCase, self.type) = (name, scale, ignoresCase, type)
+  }
+
+  /// Reads a property of a JSON Schema, whose member `millrace` has the details.
+  package init(name: String, schema: JSONValue) {
+    let details = schema["millrace"]
+    let scale = details?["scale"]?.asInteger.flatMap { (0...1000).contains($0) ? Int($0) : nil }
+    self.init(
+      name: name, scale: details?["any_scale"] == true ? Self.anyScale : scale,
+      ignoresCase: details?["ignores_case"] == true,
+      type: details?["base_type"]?.asString ?? details?["type"]?.asString)
+    labels = details?["labels"]?.asArray?.compactMap(\.asString) ?? []
+    isKey = details?["key"] == true
+  }
+
+  /// The member `millrace` of the column's JSON Schema.
+  package var details: JSONObject {
+    var details = JSONObject()
+    if let type { details["type"] = .string(type) }
+    if let scale {
+      let isFixed = scale != Self.anyScale || type?.contains("(") == true
+      details[isFixed ? "scale" : "any_scale"] = .some(isFixed ? .int(scale) : true)
+    }
+    if ignoresCase { details["ignores_case"] = true }
+    if !labels.isEmpty { details["labels"] = .array(labels.map(JSONValue.string)) }
+    if isKey { details["key"] = true }
+    return details
   }
 }
 
 /// The declared columns of one table of a statement.
-package struct DeclaredTable: Sendable, Equatable {
+package struct DeclaredTable: Sendable, Hashable {
   /// The name that the statement uses.
   package var name: String
   package var columns: [DeclaredColumn]
   /// Whether it is a plain stream whose records are not all in one shard.
   package var hasSeveralShards = false
+  /// Whether it has no other columns, so that naming one is an error.
+  package var isComplete = false
 
   package init(name: String, columns: [DeclaredColumn]) {
     (self.name, self.columns) = (name, columns)

@@ -61,26 +61,44 @@ public enum RFC3339 {
     }
   }
 
+  /// Whether the text is exactly a value of the type `date`, `timestamp` or `timestamptz`.
+  package static func isValid(_ text: UnsafeRawBufferPointer, as type: SQLType) -> Bool {
+    var reader = Reader(bytes: text.assumingMemoryBound(to: UInt8.self))
+    guard reader.date() != nil else { return false }
+    if case .date = type { return reader.isAtEnd }
+    guard reader.timeOfDay() != nil else { return false }
+    if case .timestamp = type { return reader.isAtEnd }
+    return reader.offset() != nil && reader.isAtEnd
+  }
+
   private struct Reader {
     let bytes: UnsafeBufferPointer<UInt8>
     var position = 0
 
+    var isAtEnd: Bool { position == bytes.count }
+
     mutating func timestamp() -> Timestamp? {
+      guard let date = date(), let time = timeOfDay(), let offset = offset(), isAtEnd else {
+        return nil
+      }
+      return Timestamp(milliseconds: date.days * 86_400_000 + time - offset * 60_000)
+    }
+
+    mutating func date() -> CivilDate? {
       guard let year = number(4), skip("-"), let month = number(2), skip("-"),
         let day = number(2), (1...12).contains(month),
-        (1...CivilDate.daysIn(month: month, year: year)).contains(day), skip("T") || skip("t"),
-        let hour = number(2), hour < 24, skip(":"), let minute = number(2), minute < 60,
-        skip(":"), let second = number(2), second < 60 || (second == 60 && minute == 59)
+        (1...CivilDate.daysIn(month: month, year: year)).contains(day)
       else { return nil }
-      var fraction: Int64 = 0
-      if skip(".") {
-        guard let read = milliseconds() else { return nil }
-        fraction = second == 60 ? 0 : read
-      }
-      guard let offset = offset(), position == bytes.count else { return nil }
-      let days = CivilDate(year: year, month: month, day: day).days
-      let minutes = (days * 24 + hour) * 60 + minute - offset
-      return Timestamp(milliseconds: (minutes * 60 + second) * 1000 + fraction)
+      return CivilDate(year: year, month: month, day: day)
+    }
+
+    /// Parses the `T` and the time after it, in milliseconds.
+    mutating func timeOfDay() -> Int64? {
+      guard skip("T") || skip("t"), let hour = number(2), hour < 24, skip(":"),
+        let minute = number(2), minute < 60, skip(":"), let second = number(2),
+        second < 60 || (second == 60 && minute == 59), let fraction = skip(".") ? milliseconds() : 0
+      else { return nil }
+      return ((hour * 60 + minute) * 60 + second) * 1000 + (second == 60 ? 0 : fraction)
     }
 
     mutating func skip(_ letter: Unicode.Scalar) -> Bool {

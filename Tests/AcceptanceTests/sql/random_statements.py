@@ -35,11 +35,7 @@ REFRESH_SHAPES = (
     # A constant upper limit on the number would make this incremental, and no condition has one for `v`.
     "SELECT id, ref, row_number() OVER (ORDER BY id, ref, x.v, s, ok) AS v, s, ok FROM {0} x",
     "SELECT {names} FROM {0} x UNION SELECT {names} FROM {1} y UNION ALL SELECT {names} FROM a",
-    "SELECT y.id, x.ref, y.v, x.s, y.ok FROM {0} x RIGHT JOIN {1} y ON x.id = y.ref",
-    "SELECT y.id, x.ref, y.v, x.s, y.ok FROM {0} x FULL JOIN {1} y ON x.ref = y.ref",
     "SELECT {names} FROM {0} x ORDER BY {names} LIMIT 3 OFFSET 1",
-    "SELECT ref AS id, ref, length(group_concat(s)) AS v, max(s) AS s, min(ok) AS ok FROM {0} x GROUP BY ref",
-    "SELECT id, count(*) AS ref, floor(4 * median(v)) AS v, max(s) AS s, min(ok) AS ok FROM {0} x GROUP BY id",
     "WITH RECURSIVE r({names}) AS (SELECT {names} FROM {0} x WHERE x.ok UNION "
     "SELECT y.id, y.ref, r.v, y.s, y.ok FROM r JOIN {1} y ON y.id = r.ref) SELECT * FROM r",
 )
@@ -127,8 +123,8 @@ class StatementGenerator:
         return self.top_list() if self.chance(0.1) else self.select()
 
     def select(self):
-        shapes = [self.projection, self.grouping, self.ranking, self.join_using]
-        return self.rng.choices(shapes, [8, 5, 2, 1])[0](self.source())
+        shapes = [self.projection, self.grouping, self.ranking, self.join_using, self.outer_join]
+        return self.rng.choices(shapes, [8, 5, 2, 1, 2])[0](self.source())
 
     def projection(self, first):
         sources, clauses = self.from_where(first)
@@ -178,6 +174,13 @@ class StatementGenerator:
         results = self.results(f"{source.alias}.{name}" if self.chance(0.8) else "NULL" for name in COLUMNS)
         return (f"SELECT {results} FROM {source}{self.where([source])} "
                 f"ORDER BY {self.total_order(source)} LIMIT {self.rng.randint(1, 4)}")
+
+    def outer_join(self, left):
+        right = self.partner([left])
+        results = (f"{self.rng.choice([left, right]).alias}.{name}" for name in COLUMNS)
+        condition = self.pick(["{0}.id = {1}.ref", "{0}.ref = {1}.ref", "{0}.s = {1}.s AND {0}.v < {1}.v"], left, right)
+        kind = self.rng.choice(["RIGHT", "FULL"])
+        return f"SELECT {self.results(results)} FROM {left} {kind} JOIN {right} ON {condition}"
 
     def join_using(self, left):
         right, shared = self.partner([left]), self.rng.choice([["id"], ["ref"], ["ref", "s"]])

@@ -3,7 +3,6 @@
 import contextlib
 import random
 import shutil
-import statistics
 
 import pytest
 
@@ -62,20 +61,10 @@ SPECIAL_STATEMENTS = (
 )
 
 
-class Median(list):
-    def step(self, value):
-        if value is not None:
-            self.append(value)
-
-    def finalize(self):
-        return statistics.median(self) if self else None
-
-
 @contextlib.contextmanager
 def open_reference(server):
     tables, streams = ({name: (*COLUMNS, own_field(name)) for name in names} for names in (TABLES, STREAMS))
     with contextlib.closing(ReferenceDatabase(server, tables, streams)) as reference:
-        reference.connection.create_aggregate("median", 1, Median)
         yield reference
 
 

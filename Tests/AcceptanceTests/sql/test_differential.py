@@ -90,7 +90,7 @@ def integer(sql):
 
 def is_type_error(message):
     """Unlike SQLite, the server refuses to order text and numbers, and rejects a few other mistakes."""
-    return bool(re.search("is compared with|comparison with NULL|A chain such as", message))
+    return bool(re.search("is compared with|comparison with NULL|A chain such as|Integer overflow. For", message))
 
 
 class Generator:

@@ -192,8 +192,10 @@ def test_equalities_that_the_server_decides_agree_with_sql(admin):
     for view in ("orders", "groups", "pairs"):
         for value in (5, "5", 1, True, 0, -5, 5.5, None, "null", "", "a", "a'", "a' OR '1", 9007199254740993):
             # A ticket's integer also equals its plain spelling as text.
-            other = str(value) if type(value) is int else 5 if value == "5" else value
-            expected = keys(admin, view, where="(v = :v OR v = :w) = 1", params={"v": value, "w": other})
+            text = str(value) if type(value) in (int, str) else None
+            number = 5 if value == "5" else None if isinstance(value, str) else value
+            expected = keys(admin, view, where="iif(typeof(v) = 'text', v = :text, v = :number)",
+                            params={"text": text, "number": number})
             url = admin.ticket(f"{view}/rows", "v = :v", v=value)
             assert [item["key"] for item in admin.target.get(url).json["items"]] == expected, (view, value)
     assert keys(admin, "orders", where="v = :v", params={"v": "a' OR '1"}) == []

@@ -19,8 +19,7 @@ ROUNDS = 6 if LONG else 2
 STATEMENTS_PER_ROUND = len(STATEMENTS) * (15 if LONG else 3)
 FILTERS_PER_ROUND = 150 if LONG else 30
 VIEWS_PER_ROUND = len(VIEWS) * (2 if LONG else 1)
-MAX_ERROR_SHARE = {"statement": 0.05, "filter": 0.3, "view": 0.2}
-"""Filters reject more, because they do not know that `due + 1` adds a day to a date."""
+MAX_ERROR_SHARE = {"statement": 0.05, "filter": 0.05, "view": 0.2}
 
 
 def is_equal(column, expected, found):

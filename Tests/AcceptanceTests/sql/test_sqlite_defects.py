@@ -28,7 +28,8 @@ CASES = {
         f"SELECT a.id, g.total FROM T a LEFT JOIN (SELECT id, (SELECT count(*) FROM T) AS total FROM {COUNTS}) g "
         "ON g.id = a.id", [[1, 3], [2, None], [3, 3]]),
     "an outer column is null in a row without a match": (
-        f"SELECT (SELECT g.v FROM (SELECT 1) LEFT JOIN (SELECT a.id AS v FROM {COUNTS}) g ON g.v = 3) FROM T a",
+        f"SELECT (SELECT g.v FROM (SELECT 1) LEFT JOIN (SELECT a.id AS v FROM {COUNTS}) g ON g.v = 3 LIMIT 1) "
+        "FROM T a",
         [[None], [None], [3]]),
     "a computed real stays a real after it is compared with an integer": (
         "SELECT mean FROM (SELECT avg(id) AS mean FROM T) WHERE mean = 2 AND mean / 4 > 0", [[2]]),

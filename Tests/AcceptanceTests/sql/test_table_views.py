@@ -181,7 +181,7 @@ def test_change_data_without_a_table_causes_a_warning(server):
 def test_statements_that_cannot_follow_tables_are_rejected(server):
     for settings, advice in [
         ({"sql": "SELECT count(*) FROM a JOIN b ON a.id = b.id", "tables": ["a"]}, "List b in `tables`"),
-        ({"sql": "SELECT count(*) FROM a FULL JOIN b ON a.id = b.id", "tables": ["a", "b"]}, "`refresh`"),
+        ({"sql": "SELECT count(*) FROM a LEFT JOIN (b JOIN b c) ON a.id = b.id", "tables": ["a", "b"]}, "`refresh`"),
         ({"sql": "SELECT count(*) FROM a t", "tables": ["t"]}, "not its alias"),
         ({"sql": "SELECT v FROM a GROUP BY v", "tables": ["a"], "keep": "1h"}, "no `keep`"),
         ({"sql": "SELECT v FROM a ORDER BY v LIMIT 1", "per": "id"}, "`per` names id"),
@@ -205,7 +205,9 @@ def test_a_lookup_by_the_group_column_reads_one_row(server):
     for value, expected in [("5.0", [[5]]), ("'5'", [["5"]]), (":user", [["u"]]), ("'absent'", [])]:
         body = {"sql": f"SELECT user FROM v WHERE user = {value}", "params": {"user": "u"}}
         result = server.request("POST", "/v1/sql", body).json
-        assert (result["rows"], result["scanned"]["records"]) == (expected, "1")
+        assert (result["rows"], result["scanned"]["records"]) == (expected, str(len(expected)))
+    result = server.request("POST", "/v1/sql", {"sql": "SELECT user FROM v WHERE user = '7'"}).json
+    assert "user is a number" in result["detail"]
 
 
 def test_a_change_that_a_bad_partner_row_blocks_applies_once_that_row_is_corrected(server):

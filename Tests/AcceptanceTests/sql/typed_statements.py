@@ -39,9 +39,10 @@ LITERALS = {
     "local": quoted(*(f"{day} {time}" for day in DAYS for time in TIMES)),
     "date": quoted(*DAYS),
     "enum": quoted("low", "medium", "high"),
-    "interval": quoted("90 seconds", "2 hours", "10 hours", "1 day", "36 hours", "-5 minutes"),
+    "interval": quoted("90 seconds", "2 hours", "10 hours", "1 day", "24 hours", "36 hours", "-5 minutes"),
     "time": quoted(*TIMES),
     "money": quoted("9.99", "12.50", "1000", "-3"),
+    "quoted": quoted("1", "2", "-7"),
     "char": quoted("a", "ab", "B", "abcd"),
     "step": quoted("1 month", "1 year", "3 days", "90 minutes", "1 month 2 days", "2 weeks"),
     "unit": quoted("year", "quarter", "month", "week", "day", "hour"),
@@ -56,8 +57,6 @@ PREFIXES = {"instant": "timestamptz ", "local": "timestamp ", "date": "date "}
 PLAIN = ["int", "decimal", "double", "text", "instant", "local", "date"]
 DECLARED = ["enum", "interval", "time", "money", "char"]
 """Types whose order is known only from the declaration of a column."""
-NEEDS_DECLARATION = [*(f"{{{kind}_column}}" for kind in DECLARED), "{bool_column}::text", "{local_column} AT TIME ZONE"]
-"""Filters do not know declared types, and differ from PostgreSQL without an error for forms that contain these."""
 
 FORMS = {
     "int": [
@@ -69,11 +68,12 @@ FORMS = {
     "decimal": [
         "({decimal} + {decimal})", "({decimal} - {int})", "({decimal} * {int_literal})",
         "({decimal_column} * {decimal_column})", "round({decimal}, 1)", "round({decimal})", "abs({decimal})",
-        "floor({decimal})", "ceil({decimal})", "{decimal}::numeric(12, 1)", "{int}::numeric"],
+        "floor({decimal})", "ceil({decimal})", "{decimal}::numeric(12, 1)", "{int}::numeric",
+        "mod({decimal}, 0.7)"],
     "double": ["({double} + {double})", "({double} * {int_literal})", "({int_column} ^ 2)", "{int}::float8"],
     "text": [
         "lower({text})", "upper({text})", "({text} || {text})", "({text} || {int})", "concat({text}, {int})",
-        "{int}::text", "{bool_column}::text", "{date}::text",
+        "{int}::text", "{bool}::text", "{date}::text", "to_char({local}, 'YYYY-MM-DD HH12:MI:SS')",
         "left({text}, {int_literal})", "right({text}, {int_literal})",
         "substring({text} FROM {int_literal} FOR {count_literal})", "substring({text} FROM {int_literal})",
         "trim({text})", "trim(LEADING 'aA' FROM {text})", "replace({text}, 'a', 'xy')", "split_part({text}, 'a', 2)",
@@ -89,7 +89,8 @@ FORMS = {
         *(f"({{{kind}}} {{operator_literal}} {{{kind}}})" for kind in PLAIN),
         *(f"({{{kind}_column}} {{operator_literal}} {{{kind}_literal}})" for kind in PLAIN + DECLARED),
         "({bool} AND {bool})", "({bool} OR {bool})", "(NOT {bool})", "({bool} IS NOT TRUE)", "({text} IS NULL)",
-        "({int} {operator_literal} {decimal})", "({int} IS DISTINCT FROM {int})",
+        "({int} {operator_literal} {decimal})", "({int_column} IN ({quoted_literal}, {quoted_literal}))",
+        "({int} IS DISTINCT FROM {int})",
         "({decimal} BETWEEN {decimal} AND {decimal})", "({instant} < {date})", "({int} NOT IN ({int}, {int_literal}))",
         "({text} = ANY (ARRAY[{text_literal}, {text_literal}]))", "({int} <> ALL (ARRAY[{int_literal}, 2]))",
         "({text} LIKE {like_literal})", "({text} NOT LIKE {like_literal})", "({text} ILIKE {like_literal})",
@@ -122,16 +123,27 @@ VIEWS = [
     "SELECT {decimal} AS x FROM orders a UNION SELECT {other decimal} FROM customers b",
     "SELECT DISTINCT ON (a.ref) a.ref, a.id FROM orders a ORDER BY a.ref, {order}, a.id",
     "SELECT a.id FROM orders a ORDER BY {order}, a.id FETCH FIRST {count_literal} ROWS ONLY",
+    "SELECT a.id, b.id AS x, {other value} AS y FROM orders a FULL JOIN customers b ON b.id = a.ref AND {bool}",
+    "SELECT b.id, {aggregate} AS x FROM orders a RIGHT JOIN customers b ON b.id = a.ref GROUP BY b.id",
+    "SELECT ref, a.id, b.id AS x, c.id AS y FROM orders a FULL JOIN customers b USING (ref) "
+    "RIGHT JOIN customers c USING (ref) WHERE {bool} IS NOT FALSE",
+    "SELECT t.x, b.id, c.id AS y FROM (SELECT ref, 1 AS x FROM orders a WHERE {bool}) t "
+    "JOIN customers c ON c.id = t.ref FULL JOIN customers b ON b.qty = c.ref",
+    "SELECT * FROM (SELECT ref, {int} AS x FROM orders a) t FULL JOIN (SELECT id AS ref, name FROM customers) u "
+    "USING (ref)",
+    "SELECT a.id, (SELECT {other value} FROM customers b WHERE b.id = a.ref) AS x FROM orders a",
+    "SELECT {key} AS k, string_agg({text}, ',' ORDER BY {order}, a.id) AS x FROM orders a GROUP BY 1",
+    "SELECT array_agg({int} ORDER BY {order}, a.id) AS x FROM orders a WHERE {bool}",
+    "SELECT percentile_cont(0.25) WITHIN GROUP (ORDER BY {decimal}) AS approximate, "
+    "percentile_disc(0.6) WITHIN GROUP (ORDER BY {text}) AS x FROM orders a",
+    "SELECT count(*) AS n, extract(epoch FROM a.delay) AS x FROM orders a GROUP BY a.delay",
     # The bound is far from every generated day, so the two clocks need not agree.
     "SELECT a.id FROM orders a WHERE a.at >= date_trunc('month', now()) - interval '45 years' AND {bool}"]
 STATEMENTS = [
     *VIEWS,
     "SELECT a.id, {value} AS x FROM orders a ORDER BY {order}, {order}, a.id",
-    "SELECT a.id, b.id AS x FROM orders a FULL JOIN customers b ON b.id = a.ref AND {bool}",
     "SELECT a.id, rank() OVER (ORDER BY {order}) AS x, sum({decimal}) OVER (ORDER BY a.id) AS y FROM orders a",
-    "SELECT {key} AS k, string_agg({text}, ',' ORDER BY {order}, a.id) AS x FROM orders a GROUP BY 1",
-    "SELECT array_agg({int} ORDER BY {order}, a.id) AS x FROM orders a WHERE {bool}",
-    "SELECT percentile_cont(0.25) WITHIN GROUP (ORDER BY {decimal}) AS approximate FROM orders a"]
+    "SELECT a.id, (SELECT b.qty FROM customers b WHERE b.id = a.ref) AS x FROM orders a ORDER BY x, a.id"]
 
 
 class Generator:
@@ -171,6 +183,4 @@ class Generator:
                 return self._expression(f"{kind}_column", qualifier, 0)
             literal = PREFIXES.get(kind, "") + self.rng.choice(LITERALS[kind])
             return f"({literal})::{'float8' if kind == 'double' else 'text'}" if kind in ("double", "text") else literal
-        # Only filters have no qualifier.
-        forms = [form for form in FORMS[kind] if qualifier or not any(part in form for part in NEEDS_DECLARATION)]
-        return self._expand(self.rng.choice(forms), qualifier, depth - is_type)
+        return self._expand(self.rng.choice(FORMS[kind]), qualifier, depth - is_type)

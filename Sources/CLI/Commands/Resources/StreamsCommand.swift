@@ -16,7 +16,7 @@ struct StreamsCommand: ParsableCommand {
       StreamsList.self, ShowCommand<StreamKind>.self, StreamsCreate.self, StreamsChange.self,
       DeleteCommand<StreamKind>.self, StreamsTrim.self, StreamsShards.self, StreamsCopy.self,
       StreamsClose.self, StreamsLast.self, StreamsTier.self, StreamsErase.self,
-      StreamsErasures.self, StreamsRejections.self,
+      StreamsErasures.self, StreamsRejections.self, StreamsColumns.self,
     ], defaultSubcommand: StreamsList.self)
 }
 
@@ -57,6 +57,14 @@ struct StreamFlags: ParsableArguments {
       retention is. Cannot be undone.
       """)
   var table = false
+  @Option(
+    help: ArgumentHelp(
+      """
+      Columns that each record must fit, as JSON or @FILE: '{"id":{"type":"bigint","key":true},\
+      "note":"text"}'. With `change`, null removes one, and `none` all.
+      """,
+      valueName: "JSON"))
+  var columns: String?
   @OptionGroup var expiry: ExpiryOptions
   @OptionGroup var extra: SettingOptions
 
@@ -64,6 +72,10 @@ struct StreamFlags: ParsableArguments {
     var fields = more
     expiry.add(to: &fields)
     if table { fields["table"] = true }
+    if let columns {
+      fields["columns"] = .some(
+        columns == "none" ? .null : try SettingOptions.object(columns, "--columns"))
+    }
     var retention = JSONObject()
     if let keep { retention["age"] = .some(keep == "none" ? .null : DurationArgument.json(keep)) }
     if let keepBytes {

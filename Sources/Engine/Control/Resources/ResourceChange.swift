@@ -173,6 +173,12 @@ final class ResourceChange: Sendable {
       if reference.access == .write, found.view != nil {
         return finish(.failure(.appendsToView(stream, field: field)))
       }
+      if reference.access == .write, found.spec.columns?.rules != nil {
+        let reason =
+          "the stream \"\(stream)\" has declared columns, which only appends and inboxes can "
+          + "check. Use another stream, or set its columns to null."
+        return finish(.failure(.invalid(field: field, reason: reason)))
+      }
       catalog.ledger.claim(stream, for: kind, name)
       let isOpen = claims.withLock { $0?.append(stream) != nil }
       precondition(isOpen, "the change of \(name) claimed \(stream) after it had finished")

@@ -146,6 +146,9 @@ extension StreamFields {
     if case .set(let local) = tierLocal, local != nil || spec.tier != nil {
       spec.tier = TierPolicy(local: local)
     }
+    if case .set(let changes) = columns {
+      spec.columns = changes.flatMap { StreamColumns(spec.columns, changes: $0) }
+    }
     if case .set(let changes) = labels {
       for (label, value) in changes { spec.labels[label] = value }
     }
@@ -159,6 +162,7 @@ extension StreamFields {
     different.compare(retentionBytes, with: spec.retention.bytes, "retention.bytes")
     different.compare(limits, with: spec.limits)
     different.compare(tierLocal, with: spec.tier?.local, "tier.local")
+    different.compare(columns, with: spec.columns?.properties, "columns")
     lifecycle.compare(with: spec.lifecycle, &different)
     if case .set(let wanted) = labels, wanted.compactMapValues({ $0 }) != spec.labels {
       different.names.append("labels")

@@ -12,14 +12,30 @@ package final class FilterRunner {
 
   private let engine: Engine
   private let executor: any Executor
-  private let guardedStream: Stream?
+  private let stream: Stream?
+  private let stopsAtFormerColumns: Bool
   /// Shrinks after a failure and grows again with each success, so that a run of slow records is not bisected again
   /// for each of them.
   private var recordsMax = unlimitedRecords
 
-  /// - Parameter stream: If set, evaluations stop at a record that lacks one of its `FormerColumns` which they read.
-  package init(_ engine: Engine, on executor: any Executor, guarding stream: Stream? = nil) {
-    (self.engine, self.executor, guardedStream) = (engine, executor, stream)
+  /// - Parameters:
+  ///   - stream: If set, its current columns take the place of `FilterSpec.table`.
+  ///   - stopsAtFormerColumns: Whether evaluations stop at a record that lacks a `FormerColumns` name which they read.
+  package init(
+    _ engine: Engine, on executor: any Executor, reading stream: Stream? = nil,
+    stopsAtFormerColumns: Bool = false
+  ) {
+    (self.engine, self.executor, self.stream) = (engine, executor, stream)
+    self.stopsAtFormerColumns = stopsAtFormerColumns
+  }
+
+  /// A stored filter may name a column that only earlier records have.
+  private func typed(_ original: FilterSpec) -> FilterSpec {
+    guard let stream else { return original }
+    var spec = original
+    spec.table = engine.stream(of: stream.use)?.filterTable
+    spec.table?.isComplete = false
+    return spec
   }
 
   private var evaluator: (any FilterEvaluator)? { engine.settings.filters }
@@ -30,7 +46,7 @@ package final class FilterRunner {
   ) {
     let reply = Confined(reply, to: executor)
     guard let evaluator else { return executor.execute { reply.value(.success([:])) } }
-    evaluator.findEqualities(in: spec) { outcome in
+    evaluator.findEqualities(in: typed(spec)) { outcome in
       reply.executor.execute { reply.value(outcome) }
     }
   }
@@ -42,11 +58,12 @@ package final class FilterRunner {
     reply: @escaping Reply
   ) {
     let guarded: Reply = { [self] outcome in
-      guard let guardedStream else { return reply(outcome) }
-      let former = FormerColumns(of: guardedStream, in: engine)
+      guard let stream, stopsAtFormerColumns else { return reply(outcome) }
+      let former = FormerColumns(of: stream, in: engine)
       reply(outcome.flatMap { former.limit($0, of: chunk, from: range.lowerBound) })
     }
-    evaluate(spec, chunk, range, shard, hasFailedAlone: false, Confined(guarded, to: executor))
+    evaluate(
+      typed(spec), chunk, range, shard, hasFailedAlone: false, Confined(guarded, to: executor))
   }
 
   private func evaluate(

@@ -68,10 +68,12 @@ final class RecordSkipper {
 
   private func analyze(_ filter: FilterSpec, isRetry: Bool) {
     analysis = (filter, .pending(isRetry: isRetry))
-    FilterRunner(session.engine, on: owner.executor).findEqualities(in: filter) { [self] outcome in
+    let runner = FilterRunner(session.engine, on: owner.executor, reading: session.stream)
+    runner.findEqualities(in: filter) { [self] outcome in
       guard session.isOpen, analysis?.filter == filter else { return }
       switch outcome {
-      case .success(let equalities): analysis = (filter, .finished(FilterKeys(equalities)))
+      case .success(let equalities):
+        analysis = (filter, .finished(FilterKeys(equalities.inBothTypes)))
       case .failure:
         analysis = (filter, .failed(retryAt: owner.services.time.monotonic + Self.retryDelay))
       }

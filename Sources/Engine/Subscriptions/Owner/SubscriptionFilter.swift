@@ -60,7 +60,8 @@ package final class SubscriptionFilter {
   init(_ session: DispatchSession) {
     self.session = session
     owner = session.owner
-    runner = FilterRunner(session.engine, on: owner.executor, guarding: session.stream)
+    runner = FilterRunner(
+      session.engine, on: owner.executor, reading: session.stream, stopsAtFormerColumns: true)
   }
 
   var spec: FilterSpec? { owner.subscription.spec.filter }

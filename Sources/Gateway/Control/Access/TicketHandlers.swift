@@ -74,7 +74,9 @@ enum TicketHandlers {
     request.audited?.target = path
     let pinsRows = route.resource == .view
     guard let condition = try Self.condition(in: object, pinsRows: pinsRows, request),
-      let spec = FilterSpec(pinned: condition, condition: nil, projection: nil)
+      let spec = FilterSpec(
+        pinned: condition, condition: nil, projection: nil,
+        table: request.engine.stream(named: name)?.filterTable)
     else {
       return try issue(request, DurablePath.canonical(path), scopes: reading([name]), validity)
     }

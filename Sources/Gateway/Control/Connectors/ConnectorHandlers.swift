@@ -13,7 +13,9 @@ enum ConnectorHandlers {
     var fields = try await request.document(ConnectorParser.fields)
     fields.createdBy = request.access.holder
     try request.requireStreams(of: fields)
-    try await request.check(fields.filter)
+    var stream = ""
+    fields.stream.patch(&stream)
+    try await request.check(fields.filter, reading: stream)
     if request.engine.connector(named: name) == nil {
       try await creation.createStreams(of: fields, type: nil, request)
     }
@@ -35,7 +37,9 @@ enum ConnectorHandlers {
     fields.createdBy = request.access.holder
     try request.requireStreams(of: fields)
     let revision = try request.expectedRevision(of: connector.version, .connector)
-    try await request.check(fields.filter)
+    var stream = connector.spec.streams.first?.name ?? ""
+    fields.stream.patch(&stream)
+    try await request.check(fields.filter, reading: stream)
     try await creation.createStreams(
       of: fields, type: ConnectorSettings(connector.spec.settings)?.type, request)
     try await respond(to: request) {

@@ -24,9 +24,12 @@ extension FilterFields {
 
 extension Request {
   /// Returns once a worker has accepted the expressions in `fields`.
-  nonisolated(nonsending) func check(_ fields: FilterFields) async throws(Problem) {
+  nonisolated(nonsending) func check(_ fields: FilterFields, reading stream: String)
+    async throws(Problem)
+  {
     var requested: FilterSpec?
     fields.patch(&requested)
+    requested?.table = engine.stream(named: stream)?.filterTable
     guard let spec = requested else { return }
     let filters = try filters()
     let error = await wait { filters.check(spec, reply: $0) }

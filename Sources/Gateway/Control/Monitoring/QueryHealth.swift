@@ -29,7 +29,9 @@ struct QueryHealth: Sendable {
       switch status.state {
       case .paused: return [subject.erasureLoss].compactMap { $0 }
       case .failed, .backoff:
-        return [subject.error, subject.rejections, subject.erasureLoss].compactMap { $0 }
+        let isStopped = status.changedColumns.contains { $0.change != .widened }
+        let error = isStopped ? subject.changedColumn : subject.error
+        return [error, subject.rejections, subject.erasureLoss].compactMap { $0 }
       case .starting, .running:
         let wait = oldestWait(of: query, status, earlier: earlier, now: now)
         return [
@@ -217,13 +219,14 @@ private struct QueryProblemBuilder {
     guard let column = status.changedColumns.first else { return nil }
     let change =
       query.kind == .view
-      ? "Change the statement with \(command("change", " --rebuild"))."
+      ? "Change the statement with \(command("change", " --rebuild")), and then run "
+        + "\(command("reset"))."
       : "Create a query with the new column."
     var problem = problem(
       .queryColumnChanged, .critical, "A source has changed a column that the \(noun) uses.",
-      next: column.isGone ? change : "Run \(command("reset")).")
+      next: column.change == .removed ? change : "Run \(command("reset")).")
     problem.quoting = (column.message, { $0.allow(.readStreams, on: column.stream) })
-    if !column.isGone { problem.action = .reset(query, creating: []) }
+    if column.change != .removed { problem.action = .reset(query, creating: []) }
     return problem
   }
 

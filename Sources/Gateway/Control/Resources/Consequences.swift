@@ -34,6 +34,18 @@ struct Consequences {
   }
 }
 
+extension JournaledReader {
+  /// Names the reader in a sentence, if the client may see it.
+  func phrase(visibleTo request: Request) -> String {
+    let kind = resourceKind.rawValue
+    let resource = HealthProblem.Resource.Kind(rawValue: kind).map {
+      HealthProblem.Resource(kind: $0, name: name)
+    }
+    return resource?.isVisible(to: request.access.scopes) == true
+      ? "the \(kind) \(name)" : "a \(kind)"
+  }
+}
+
 extension Consequences {
   /// Adds the readers that need records before the end that is given for each shard.
   nonisolated(nonsending) mutating func addTrim(
@@ -55,14 +67,7 @@ extension Consequences {
       if behind.isEmpty || !isCatchingUp { break }
     }
     guard !behind.isEmpty else { return }
-    let names = behind.map { reader, _ in
-      let resource = HealthProblem.Resource.Kind(rawValue: reader.resourceKind.rawValue).map {
-        HealthProblem.Resource(kind: $0, name: reader.name)
-      }
-      let kind = reader.resourceKind.rawValue
-      return resource?.isVisible(to: request.access.scopes) == true
-        ? "the \(kind) \(reader.name)" : "a \(kind)"
-    }
+    let names = behind.map { $0.reader.phrase(visibleTo: request) }
     add(
       "The trim would delete records that these readers have not processed, or that have failed "
         + "and can still be replayed: \(Self.list(names)). Let them catch up, and replay or "

@@ -57,11 +57,11 @@ final class ViewTable: RowTable {
       }
       read(.key(key), for: scan) { [self] result in
         guard case .success(nil) = result else { return reply(result) }
-        // Any row lets the statement warn if it compares the column with a value of another type.
-        read(.page(after: nil, rowsMax: 1, bytesMax: 1), for: scan) { [self] result in
-          positions[scan.id]?.hasMore = false
-          reply(result)
-        }
+        // The statement reports a row whose key has the other type, as "5" has beside 5.
+        let text = String(buffer: key)
+        let other = text.hasPrefix("\"") ? String(text.dropFirst().dropLast()) : "\"\(text)\""
+        guard Double(text) != nil || Double(other) != nil else { return reply(result) }
+        read(.key(.init(string: other)), for: scan, reply: reply)
       }
     }
   }

@@ -15,11 +15,12 @@ enum StreamHandlers {
     let (limits, now) = (request.limits, request.loop.gateway.clock.now)
     var fields = try await request.document(bytesMax: limits.documentBytesMax) {
       body throws(Problem) in
-      let fields = try StreamDocument.fields(of: body, isPatch: false, now: now)
+      let fields = try StreamDocument.fields(of: body, patching: nil, now: now)
       if case .set(let labels) = fields.labels { try checkCount(labels.count, limits) }
       return fields
     }
     try TierHandler.checkBucket(for: fields, request.engine)
+    try ColumnChanges.checkContentType(of: fields.spec)
     fields.createdBy = request.access.holder
     try request.holdStream(name)
     let outcome = try await request.change(.stream) {
@@ -87,7 +88,7 @@ enum StreamHandlers {
     let fields = try await request.document(
       types: Request.patchTypes, bytesMax: limits.documentBytesMax
     ) { body throws(Problem) in
-      let fields = try StreamDocument.fields(of: body, isPatch: true, now: now)
+      let fields = try StreamDocument.fields(of: body, patching: stream, now: now)
       switch (fields.lifecycle.expiresAt, fields.lifecycle.idleTTL) {
       case (.set(.some), _), (_, .set(.some)):
         if stream.view != nil { throw Problem(endingView: stream.name, action: "expire") }
@@ -103,6 +104,7 @@ enum StreamHandlers {
     if case .set(let age?) = fields.retentionAge, age != stream.chosenAge {
       try checkReadersWait(lessThan: age, for: stream, request.engine)
     }
+    if fields.columns != .absent { try await ColumnChanges.check(fields, of: stream, request) }
     if fields.isTable == .set(true) { try await request.refreshShards(stream.shards) }
     let revision = try request.expectedRevision(of: stream.version, .stream)
     let changed = try await request.change(.stream) {

@@ -19,7 +19,9 @@ enum SubscriptionHandlers {
     fields.hasTimeInIDs = true
     try CustomerRules.checkPublicURL(fields, of: nil)
     try request.requireStreams(of: fields)
-    try await request.check(fields.filter)
+    var stream = ""
+    fields.stream.patch(&stream)
+    try await request.check(fields.filter, reading: stream)
     if fields.stream == .set(ResourceName.webhookEventsStream) {
       // Operators subscribe before the first event, which would otherwise create the stream.
       _ = try await request.change(.stream) {
@@ -78,7 +80,7 @@ enum SubscriptionHandlers {
     }
     fields.createdBy = request.access.holder
     try CustomerRules.checkPublicURL(fields, of: subscription.spec.webhook)
-    try await request.check(fields.filter)
+    try await request.check(fields.filter, reading: subscription.spec.stream)
     let fresh = SigningSecret.generate()
     let changed = try await request.change(.subscription) {
       request.engine.changeSubscription(

@@ -8,7 +8,7 @@ enum TableHandler {
   nonisolated(nonsending) static func get(_ request: Request) async throws(Problem) {
     _ = try request.query([])
     let stream = try request.stream()
-    let columns = (stream.spec.columns?.types ?? []).map { name, type -> JSONValue in
+    let columns = (stream.columns?.types ?? []).map { name, type -> JSONValue in
       ["name": .string(name), "type": type.map(JSONValue.string) ?? .null]
     }
     var document: JSONObject = [

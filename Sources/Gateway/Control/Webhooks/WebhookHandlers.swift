@@ -205,7 +205,7 @@ private final class AttemptRecordLoader {
   private let engine: Engine
   private let stream: Stream
   private let filter: FilterSpec?
-  private lazy var filterRunner = FilterRunner(engine, on: executor)
+  private lazy var filterRunner = FilterRunner(engine, on: executor, reading: stream)
   private let executor: any Executor
   private let reply: (Result<[Delivery.Piece], Problem>) -> Void
   private var remaining: [AttemptRecords]

@@ -143,6 +143,16 @@ package struct AppendBody {
   func read(_ bytes: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner)
     throws(Problem)
   {
+    do { try addRecords(bytes, to: &partitioner) } catch {
+      guard error.errorCode == .columnMismatch, isSplit || !format.isSingle else { throw error }
+      throw Location.record(partitioner.count).locating(error)
+    }
+    guard partitioner.count > 0 else { throw Self.empty }
+  }
+
+  private func addRecords(_ bytes: UnsafeRawBufferPointer, to partitioner: inout RecordPartitioner)
+    throws(Problem)
+  {
     switch format {
     case .json where isSplit: try readElements(bytes, into: &partitioner)
     case .json: try readJSON(bytes, into: &partitioner)
@@ -156,7 +166,6 @@ package struct AppendBody {
     case .binaryEvent: try readBinaryEvent(bytes, into: &partitioner)
     case .opaque: try readOpaque(bytes, into: &partitioner)
     }
-    guard partitioner.count > 0 else { throw Self.empty }
   }
 
   static let empty = Problem(
@@ -234,10 +243,7 @@ package struct AppendBody {
         try readLines(UnsafeRawBufferPointer(bytes), into: &partitioner)
       }
     }
-    // The body already has the layout of a frame's values, so one copy handles all lines.
-    if keyPointer == nil, lines.isVerbatim, lines.count > 0 {
-      return partitioner.addPlainRegion(bytes, lengths: lines.lengths)
-    }
+    if keyPointer == nil, partitioner.add(lines, of: bytes) { return }
     // Blank lines are skipped, so a record's index can differ from its line number.
     try lines.forEachRange { range throws(Problem) in
       let line = UnsafeRawBufferPointer(rebasing: bytes[range])

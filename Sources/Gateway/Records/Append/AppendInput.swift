@@ -65,7 +65,9 @@ final class AppendInput: Sendable {
     let limits = target.limits
     var body = try limits.inflated(
       body, encoding: headers.contentEncoding, bytesMax: limits.bodyBytesMax)
-    let format = try options.format(of: body, &headers, isForTable: target.stream.table != nil)
+    let hasRules = target.stream.spec.columns?.rules != nil
+    let format = try options.format(
+      of: body, &headers, requiresJSON: hasRules || target.stream.table != nil)
     if format.isText { try body.skipByteOrderMark() }
     guard body.readableBytes > 0 || format == .binaryEvent else {
       throw try headers.closesStream() ? AppendBody.emptyClose : AppendBody.empty
@@ -81,14 +83,14 @@ final class AppendInput: Sendable {
     if isSingle, format == .json { headers.recordJSONType(limits) }
     let needsReader =
       options.deadLetterStream != nil || options.split?.tokens.isEmpty == false
-      || format == .concatenated || format == .textLines
+      || format == .concatenated || format == .textLines || hasRules && format.hasJSONValues
     if needsReader, !isSingle {
       return try readEach(body, as: format, options, keyPointer, extras, expectedTail)
     }
     var parsed = ParsedAppend()
     if let stream = options.deadLetterStream { parsed.deadLetters = DeadLetters(stream: stream) }
     do throws(Problem) {
-      if isSingle, format == .json, keyPointer == nil, headers.recordHeaders.isEmpty {
+      if isSingle, format == .json, keyPointer == nil, headers.recordHeaders.isEmpty, !hasRules {
         parsed.batch = try target.batch(
           json: body, key: headers.key, extras: extras, expectedTail: expectedTail, pool: pool)
         return parsed
@@ -105,7 +107,7 @@ final class AppendInput: Sendable {
       }
     } catch {
       guard let stream = options.deadLetterStream,
-        [.badJSON, .recordTooLarge, .keyNotFound].contains(error.errorCode)
+        [.badJSON, .recordTooLarge, .keyNotFound, .columnMismatch].contains(error.errorCode)
       else { throw error }
       parsed.deadLetters = deadLetter(body, error, headers, extras, for: stream)
       return parsed

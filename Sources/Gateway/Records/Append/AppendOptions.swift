@@ -90,7 +90,8 @@ struct AppendOptions {
   }
 
   /// Returns the format of `body`, and corrects a content type that contradicts it.
-  func format(of body: ByteBuffer, _ headers: inout AppendHeaders, isForTable: Bool) throws(Problem)
+  func format(of body: ByteBuffer, _ headers: inout AppendHeaders, requiresJSON: Bool)
+    throws(Problem)
     -> AppendFormat
   {
     var format = if let declaredFormat { declaredFormat } else { try AppendFormat(headers, body) }
@@ -101,7 +102,7 @@ struct AppendOptions {
       // One invalid line is enough to keep NDJSON from being detected.
       format = .ndjson
     } else if format == .opaque,
-      isForTable || deadLetterStream != nil || query?["key_pointer"] != nil,
+      requiresJSON || deadLetterStream != nil || query?["key_pointer"] != nil,
       let detected = Self.jsonFormat(of: body)
     {
       // These requests could not store the body as bytes.

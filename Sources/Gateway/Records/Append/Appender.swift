@@ -58,6 +58,7 @@ package struct Appender {
       request.timeout != nil
       && loop.gateway.clock.monotonic - request.arrivalTime > .milliseconds(1)
     guard request.quotas.isEmpty, stream.acceptsJSON, stream.table == nil, !hasWaited,
+      stream.spec.columns?.rules == nil,
       let record = SingleRecord(json: body, key: nil, traceParent: nil, loop.limits)
     else { return false }
     loop.shardRotation &+= 1

@@ -53,9 +53,9 @@ struct BatchReader {
     let lineLimits = NDJSONLimits(
       recordsMax: limits.batchRecordsMax, recordBytesMax: limits.recordBytesMax)
     if !areText, keyPointer == nil, let lines = try? JSONScanner.lines(body, limits: lineLimits),
-      lines.isVerbatim, lines.count > 0
+      partitioner.add(lines, of: body)
     {
-      return partitioner.addPlainRegion(body, lengths: lines.lengths)
+      return
     }
     var (start, number) = (0, 0)
     while start < body.count {
@@ -211,7 +211,14 @@ struct BatchReader {
       return try reject(
         value, problem, at: place, isJSON: isJSON, key: parts.keyBytes, envelope: envelope)
     }
-    try parts.isEmpty ? partitioner.addPlain(value) : partitioner.add(value, parts)
+    do {
+      try parts.isEmpty ? partitioner.addPlain(value) : partitioner.add(value, parts)
+    } catch {
+      guard error.errorCode != .batchTooLarge else { throw error }
+      return try reject(
+        value, place.locating(error), at: place, isJSON: isJSON, key: parts.keyBytes,
+        envelope: envelope)
+    }
     recordBytes += bytes
     try checkTotals()
   }

@@ -52,11 +52,13 @@ enum DeadLetterStream {
   }
 
   private static func checked(_ stream: Stream) throws(Problem) -> Stream {
-    guard stream.rows == nil, stream.spec.lifecycle.contentType == nil, !stream.isClosed else {
+    guard stream.rows == nil, stream.spec.lifecycle.contentType == nil, !stream.isClosed,
+      stream.spec.columns?.rules == nil
+    else {
       throw Query.invalid(
         "dead_letter",
         "The stream \"\(stream.name)\" cannot store dead letters. Use one that is open, is not a "
-          + "table or a view, and has no fixed content type.")
+          + "table or a view, and has neither columns nor a fixed content type.")
     }
     stream.markUsed()
     return stream

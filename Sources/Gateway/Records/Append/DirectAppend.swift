@@ -8,6 +8,7 @@ package enum DirectAppend {
   package static let handler: Route.DirectHandler = { request, loop in
     let (head, body) = (request.head, request.exchange.body)
     guard let stream = loop.engine.stream(named: head.streamName), stream.rows == nil,
+      stream.spec.columns?.rules == nil,
       stream.quota == nil, stream.acceptsJSON, !loop.engine.hasExpired(stream),
       !loop.engine.mayBeOutdated(stream: head.streamName), !loop.isReadingBacklog,
       head.shardIndex ?? 0 < stream.shards.count,

@@ -89,6 +89,7 @@ struct RecordParts {
 /// Preserves the order of the records within each shard.
 struct RecordPartitioner {
   private let stream: Stream
+  private let rules: RecordRules?
   /// The shard for records without a key, or for all records if `isFixed` is set.
   private let defaultShard: Shard
   private let isFixed: Bool
@@ -107,6 +108,7 @@ struct RecordPartitioner {
     bytesHint: Int
   ) {
     self.stream = stream
+    rules = stream.spec.columns?.rules
     self.defaultShard = defaultShard
     self.isFixed = isFixed || stream.shards.count == 1
     self.extras = extras
@@ -117,30 +119,57 @@ struct RecordPartitioner {
 
   /// Adds a single-line JSON value without a key or headers.
   mutating func addPlain(_ value: UnsafeRawBufferPointer) throws(Problem) {
+    if rules != nil { return try add(value, RecordAttributes(), bytes: value.count) }
     try check(bytes: value.count)
     defaultBuilder.appendPlain(value)
   }
 
-  /// Adds values that already have the layout of a frame. The caller must have checked the limits.
-  mutating func addPlainRegion(_ region: UnsafeRawBufferPointer, lengths: [UInt32]) {
-    count += lengths.count
-    defaultBuilder.appendPlainRegion(region, lengths: lengths)
+  /// Adds all lines with one copy. The caller must have checked the limits.
+  /// - Returns: False, without any effect, unless the lines already have the layout of a frame's values and all fit.
+  mutating func add(_ lines: NDJSONLines, of body: UnsafeRawBufferPointer) -> Bool {
+    guard lines.isVerbatim, lines.count > 0, rules?.hasKey != true else { return false }
+    if let rules {
+      do {
+        try lines.forEachRange { range throws(RecordRules.Mismatch) in
+          try rules.check(UnsafeRawBufferPointer(rebasing: body[range]))
+        }
+      } catch {
+        return false
+      }
+    }
+    count += lines.count
+    defaultBuilder.appendPlainRegion(body, lengths: lines.lengths)
+    return true
   }
 
   mutating func add(
     _ value: UnsafeRawBufferPointer, _ parts: borrowing RecordParts
   ) throws(Problem) {
-    try check(bytes: value.count + parts.byteCount)
-    parts.withAttributes { route(value, $0) }
+    let bytes = value.count + parts.byteCount
+    try parts.withAttributes { attributes in
+      Result { () throws(Problem) in try add(value, attributes, bytes: bytes) }
+    }.get()
   }
 
   mutating func add(
     _ value: UnsafeRawBufferPointer, key: UnsafeRawBufferPointer
   ) throws(Problem) {
-    try check(bytes: value.count + key.count)
     var attributes = RecordAttributes()
     attributes.key = key
-    route(value, attributes)
+    try add(value, attributes, bytes: value.count + key.count)
+  }
+
+  private mutating func add(
+    _ value: UnsafeRawBufferPointer, _ attributes: RecordAttributes, bytes: Int
+  ) throws(Problem) {
+    let derivedKey = try rules?.admit(value, attributes)
+    try check(bytes: bytes + (attributes.key == nil ? derivedKey?.count ?? 0 : 0))
+    guard let derivedKey else { return route(value, attributes) }
+    derivedKey.withUnsafeBytes { key in
+      var keyed = attributes
+      keyed.key = key
+      route(value, keyed)
+    }
   }
 
   private mutating func route(_ value: UnsafeRawBufferPointer, _ attributes: RecordAttributes) {

@@ -401,7 +401,7 @@ final class StreamingUpload {
   }
 
   private func hint(_ problem: Problem) -> String {
-    let lineErrors: [ErrorCode] = [.badJSON, .keyNotFound, .recordTooLarge]
+    let lineErrors: [ErrorCode] = [.badJSON, .keyNotFound, .recordTooLarge, .columnMismatch]
     let isLineInvalid = lineErrors.contains(problem.errorCode)
     if options.key != nil {
       return (isLineInvalid ? "Fix the invalid line, then resend" : "Resend")

@@ -212,20 +212,19 @@ struct UploadLines: Sendable {
       let lines = try? JSONScanner.lines(
         bytes,
         limits: NDJSONLimits(
-          recordsMax: recordsMax, recordBytesMax: limits.recordBytesMax)),
-      lines.isVerbatim, lines.count > 0
+          recordsMax: recordsMax, recordBytesMax: limits.recordBytesMax))
+    else { return nil }
+    // A batch must end where an earlier attempt ended, so that it is either all new or all duplicate for each shard.
+    let numbers = line + 1..<line + 1 + lines.count
+    guard !storedSequences.values.contains(where: { numbers ~= UploadKey.line(of: $0) }),
+      partitioner.add(lines, of: bytes)
     else { return nil }
     if options.key != nil {
-      let end = line + lines.count
-      // A batch must end where an earlier attempt ended, so that it is either all new or all duplicate for each shard.
-      guard !storedSequences.values.contains(where: { (line + 1...end) ~= UploadKey.line(of: $0) })
-      else { return nil }
       lines.forEachRange {
         digest = KeyHash.xxh64(UnsafeRawBufferPointer(rebasing: bytes[$0]), seed: digest)
       }
     }
     line += lines.count
-    partitioner.addPlainRegion(bytes, lengths: lines.lengths)
     return bytes.count
   }
 
@@ -243,7 +242,9 @@ struct UploadLines: Sendable {
       do throws(Problem) {
         try add(text, to: &partitioner, &batch.hasText)
       } catch {
-        batch.problem = withLineNumber(error)
+        let place = AppendBody.Location.line(line + 1)
+        batch.problem =
+          error.errorCode == .columnMismatch ? place.locating(error) : withLineNumber(error)
         break
       }
       line += 1

@@ -114,13 +114,21 @@ package struct FilterText {
   // MARK: Forms
 
   /// Returns the first of `names` that the expression uses as a column, with or without quotes.
-  func firstColumn(of names: [String]) -> String? {
+  package func firstColumn(of names: [String]) -> String? {
     for token in tokens where token.kind == .word || token.kind == .quotedName {
       let name =
         token.kind == .word ? bytes[token.range] : bytes[token.range].dropFirst().dropLast()
       if let found = names.first(where: { $0.utf8.elementsEqual(name) }) { return found }
     }
     return nil
+  }
+
+  /// Whether a `*` stands for all columns.
+  package var hasStar: Bool {
+    tokens.indices.contains {
+      text(at: $0) == "*"
+        && ["", "select", "distinct", "all", ",", "."].contains(text(at: $0 - 1).lowercased())
+    }
   }
 
   /// The number of comparisons, if the expression consists only of `name = literal` and `name IN (literals)`, joined

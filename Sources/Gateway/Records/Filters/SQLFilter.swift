@@ -20,7 +20,10 @@ package struct SQLFilter: Sendable {
   /// Writes an unambiguous encoding of the expressions. Its first byte never occurs in UTF-8, and so in no `key`.
   func writeETagInput(into buffer: inout ByteBuffer) {
     buffer.writeInteger(UInt8.max)
-    for text in [spec.pinned, spec.condition, spec.projection] {
+    let types: [String?] = (spec.table?.columns ?? []).map {
+      JSONValue.object([$0.name: .object($0.details)]).text()
+    }
+    for text in [spec.pinned, spec.condition, spec.projection] + types {
       buffer.writeInteger(Int32(text?.utf8.count ?? -1))
       buffer.writeString(text ?? "")
     }

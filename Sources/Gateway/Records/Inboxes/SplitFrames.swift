@@ -47,6 +47,7 @@ struct SplitFrames {
   private var frames: [SplitAppend.Frame] = []
   private var pending: [InboxRecord] = []
   private var pendingBytes = 0
+  private var flushedCount = 0
   private var totalBytes = 0
   private(set) var eventCount = 0
 
@@ -60,7 +61,9 @@ struct SplitFrames {
     totalBytes += record.byteCount
     eventCount += 1
     if deduplicates {
-      let (shard, draft) = try target.batch(of: record).drafts[0]
+      let (shard, draft) = try Self.locating(eventCount - 1) { () throws(Problem) in
+        try target.batch(of: record).drafts[0]
+      }
       let sequence = record.key.map { SplitAppend.Frame.Sequence.key($0) }
       return frames.append(SplitAppend.Frame(shard: shard, draft: draft, sequence: sequence))
     }
@@ -101,14 +104,23 @@ struct SplitFrames {
     }
   }
 
+  private static func locating<Value>(_ index: Int, _ body: () throws(Problem) -> Value)
+    throws(Problem) -> Value
+  {
+    do { return try body() } catch { throw AppendBody.Location.record(index).locating(error) }
+  }
+
   private mutating func flush() throws(Problem) {
     if pending.isEmpty { return }
     let batch = try target.batch(bytesHint: pendingBytes) { partitioner throws(Problem) in
-      for record in pending { try record.add(to: &partitioner) }
+      for (index, record) in zip(flushedCount..., pending) {
+        try Self.locating(index) { () throws(Problem) in try record.add(to: &partitioner) }
+      }
     }
     for (shard, draft) in batch.drafts {
       frames.append(SplitAppend.Frame(shard: shard, draft: draft, sequence: .shard(shard.index)))
     }
+    flushedCount += pending.count
     pending.removeAll(keepingCapacity: true)
     pendingBytes = 0
   }

@@ -58,7 +58,8 @@ struct ReadQuery {
       pinned: request.access.pinnedCondition ?? query["ticket"].flatMap(AccessSeal.condition(in:)),
       condition: try Self.expression("where", in: query),
       projection: try Self.expression("select", in: query))
-    guard let spec else { return nil }
+    guard var spec else { return nil }
+    spec.table = request.engine.stream(named: try request.name())?.filterTable
     return SQLFilter(spec, try request.filters())
   }
 

@@ -27,6 +27,7 @@ package enum StreamDocument {
     }
     if stream.hasDefaultAge { document["default_retention"] = true }
     if stream.table != nil { document["table"] = true }
+    document["columns"] = ColumnsDocument.value(spec.columns)
     if let source = engine.capturer(of: stream) { document["captured_by"] = .string(source.name) }
     if let limits = LimitsDocument.value(spec.limits) { document["limits"] = limits }
     LifecycleDocument.write(stream, into: &document)
@@ -41,16 +42,16 @@ package enum StreamDocument {
     ]
   }
 
-  /// Parses the body of a PUT or PATCH. In a PATCH, a null label is removed.
-  package static func fields(of body: JSONValue?, isPatch: Bool, now: Timestamp) throws(Problem)
-    -> StreamFields
+  /// Parses the body of a PUT or PATCH. In a PATCH, a null label or column is removed.
+  package static func fields(of body: JSONValue?, patching stream: Stream?, now: Timestamp)
+    throws(Problem) -> StreamFields
   {
     var fields = StreamFields()
     guard let body else { return fields }
     let object = try JSONFields(
       body,
       known: ["shards", "retention", "labels", "limits"] + LifecycleDocument.names + [
-        "tier", "table",
+        "tier", "table", "columns",
       ])
     fields.lifecycle = try LifecycleDocument.fields(in: object, now: now)
     if let shards = try object.integer("shards", in: 1...shardsMax) {
@@ -61,10 +62,11 @@ package enum StreamDocument {
       fields.retentionBytes = try retention.bytesOrNull("bytes")
     }
     if let labels = try object.object("labels", known: nil) {
-      fields.labels = .set(try self.labels(labels, allowsRemoval: isPatch))
+      fields.labels = .set(try self.labels(labels, allowsRemoval: stream != nil))
     }
     fields.limits = try LimitsDocument.changes(in: object, LimitKind.ofStreams)
     fields.tierLocal = try tierLocal(in: object)
+    fields.columns = try ColumnsDocument.changes(in: object, patching: stream)
     if let value = object["table"] {
       guard let isTable = value.asBool else {
         throw JSONFields.wrongType("/table", "true or false")

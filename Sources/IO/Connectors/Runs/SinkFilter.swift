@@ -51,7 +51,8 @@ package final class SinkFilter {
       plan.mode == .appendDedup
       ? plan.primaryKey.compactMap(\.first).map { ($0, JSONPointer(tokens: [$0])) } : []
     self.deletesByRecordKey = deletesByRecordKey
-    runner = FilterRunner(services.engine, on: services.executor, guarding: stream)
+    runner = FilterRunner(
+      services.engine, on: services.executor, reading: stream, stopsAtFormerColumns: true)
   }
 
   /// Replies with a batch for a prefix of the records. After an error, the caller must try them again.

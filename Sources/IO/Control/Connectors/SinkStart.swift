@@ -221,7 +221,7 @@ struct SinkStart {
       members["table"] = .string("\(stream.incarnation)-\(connector.createdAt.milliseconds)")
     }
     if stream.rows != nil || stream.spec.columns != nil {
-      let declared = plan.filter?.projection == nil ? stream.spec.columns?.properties : nil
+      let declared = plan.filter?.projection == nil ? stream.columns?.properties : nil
       members["columns"] = .object(declared ?? [:])
     }
     catalog.extend(0, with: members)

@@ -24,11 +24,11 @@ extension Engine {
       names.map { ($0, HistoryName.stream(of: $0)) }
       + definition.joins.map { ($0.table, HistoryName.stream(of: $0.stream)) }
     definition.knownTables = streams.compactMap { stream(named: $1)?.declaration(as: $0) }
-    definition.declaredTables = definition.knownTables.compactMap { table in
-      let special = table.columns.filter { $0.scale != nil || $0.ignoresCase }.map {
-        DeclaredColumn(name: $0.name, scale: $0.scale, ignoresCase: $0.ignoresCase)
+    definition.declaredTables = definition.knownTables.filter { !$0.columns.isEmpty }.map { table in
+      let columns = table.columns.map {
+        DeclaredColumn(name: $0.name, scale: $0.scale, ignoresCase: $0.ignoresCase, type: $0.type)
       }
-      return special.isEmpty ? nil : DeclaredTable(name: table.name, columns: special)
+      return DeclaredTable(name: table.name, columns: columns)
     }
     return definition
   }
@@ -38,8 +38,12 @@ extension Engine {
     -> ContinuousPlan
   {
     var plan = validated
-    plan.declaredTables = definition.declaredTables.filter { table in
-      plan.inputs.contains { $0.table == table.name }
+    plan.declaredTables = definition.declaredTables.compactMap { table in
+      guard let input = plan.inputs.first(where: { $0.table == table.name }) else { return nil }
+      let kept = table.columns.filter {
+        $0.scale != nil || $0.ignoresCase || input.fields.contains($0.name)
+      }
+      return kept.isEmpty ? nil : DeclaredTable(name: table.name, columns: kept)
     }
     plan.publishesCommits =
       plan.kind == .view && plan.hasSourceTable
@@ -66,16 +70,34 @@ extension Connector {
 
 /// A column that a statement uses, and that its source has changed since the state was created.
 package struct ChangedColumn: Sendable, Equatable {
+  package enum Change: Sendable { case removed, retyped, widened }
+
   package let stream: String
   package let name: String
-  /// False if the column has decimal places that the statement does not know.
-  package let isGone: Bool
+  package let change: Change
 
   package var message: String {
-    isGone
-      ? "The column \(name) of \(stream) was renamed or dropped, so it is read as NULL."
-      : "The decimal places of the column \(name) of \(stream) were declared or increased after "
+    switch change {
+    case .removed: "The column \(name) of \(stream) was renamed or dropped."
+    case .retyped: "The column \(name) of \(stream) has got another type."
+    case .widened:
+      "The decimal places of the column \(name) of \(stream) were declared or increased after "
         + "the statement began, so its results may be inexact."
+    }
+  }
+
+  /// Set if further records would give wrong results.
+  var failure: QueryFailure? {
+    switch change {
+    case .removed:
+      QueryFailure(
+        message: message
+          + " Change the statement and use :reset, or restore the column and use :resume.",
+        remedy: .replace)
+    case .retyped:
+      QueryFailure(message: message + " Use :reset to start over with that type.", remedy: .reset)
+    case .widened: nil
+    }
   }
 
   /// - Parameter inputs: Those of the current statement.
@@ -91,9 +113,19 @@ package struct ChangedColumn: Sendable, Equatable {
         let scale = frozen.first { $0.name == column.name }?.scale
         return scale.map { $0 < column.scale ?? .max } ?? (bound.isTable && column.scale != nil)
       }
-      return (columns.former.map { ($0, true) } + widened.map { ($0.name, false) })
+      let retyped = columns.declared.filter { column in
+        guard let earlier = frozen.first(where: { $0.name == column.name && $0.type != nil })
+        else { return false }
+        let (old, new) = (SQLType(earlier), SQLType(DeclaredColumn(name: "", type: column.type)))
+        return old != new && !(old.isNumeric && new.isNumeric)
+      }
+      let changes: [(String, Change)] =
+        columns.former.map { ($0, .removed) } + retyped.map { ($0.name, .retyped) }
+        + widened.map { ($0.name, .widened) }
+      return
+        changes
         .filter { input.fields.contains($0.0) }
-        .map { ChangedColumn(stream: input.stream, name: $0.0, isGone: $0.1) }
+        .map { ChangedColumn(stream: input.stream, name: $0.0, change: $0.1) }
     }
   }
 }

@@ -137,23 +137,11 @@ final class Binder {
       case .parameter: parameterNumbers[value.token].map { "?\(String($0))" }
       case .column where dependentColumns.contains(ObjectIdentifier(value)):
         "first(\(source(value.range)))"
-      case .column: qualifyingHiddenColumn(value)
+      case .column: try bind(column: value)
       default: nil
       }
     if let bound { return bound }
     return source(value.range, with: try holes(value.children) + clauses(of: value))
-  }
-
-  /// In `WHERE`, `ON` and `GROUP BY`, a declared column takes precedence over a result column of the same name.
-  private func qualifyingHiddenColumn(_ column: Expression) -> Fragment? {
-    guard !column.isQualified, [.condition, .from, .groupBy].contains(column.clause),
-      names.result(named: column.name, in: column.select) != nil,
-      let item = names.source(of: column), let qualifier = item.qualifier,
-      let table = types.table(of: item),
-      table.columns.contains(where: { $0.name == tokens[column.token].text })
-    else { return nil }
-    let name = qualifier == item.range.lowerBound ? table.name : tokens[qualifier].text
-    return "\(name.sqlQuoted).\(source(column.range))"
   }
 
   /// The subquery, filter and window of an expression.

@@ -106,6 +106,7 @@ extension Binder {
       return try literal(first).map { field throws(SQLError) in
         try part(field.sqlLiteral, of: arguments[1])
       }
+    case "to_char": return try bind(formatting: call)
     case "position" where arguments.count == 2: return "instr(\(arguments[1]), \(first))"
     case "substring" where separator == "from" || separator == "for":
       guard arguments.count == 1 || literal(arguments[1]) == nil else {
@@ -133,7 +134,7 @@ extension Binder {
         throw error("\(call.name)() does not support this type. Use CASE.", at: call)
       }
       return nil
-    case "sum" where types[first] == .interval, "avg" where types[first] == .interval:
+    case _ where ["sum", "avg", "count"].contains(call.name) && types[first] == .interval:
       return source(call.range, with: try [(first.range, milliseconds(first))] + clauses(of: call))
     case "first" where spansShards(call.select), "last" where spansShards(call.select):
       guard let table = call.select.sources[0].qualifier, call.window == nil else { return nil }
@@ -145,6 +146,39 @@ extension Binder {
       let renamed: Hole = (call.token...call.token, "\(name)")
       return source(call.range, with: try [renamed] + holes(arguments) + clauses(of: call))
     }
+  }
+
+  /// Supports the patterns of `to_char` that are numbers.
+  private func bind(formatting call: Expression) throws(SQLError) -> Fragment {
+    let patterns: KeyValuePairs = [
+      "YYYY": "%Y", "MM": "%m", "DDD": "%j", "DD": "%d", "HH24": "%H", "HH12": "", "HH": "",
+      "MI": "%M", "SS": "%S",
+    ]
+    let known = patterns.map(\.key).joined(separator: ", ")
+    let problem = error(
+      "to_char() takes a time and a constant format of \(known) and punctuation. "
+        + "For other formats, use strftime() or printf().", at: call)
+    guard call.children.count == 2, case let time = call.children[0],
+      types[time].isTime || types[time] == .unknown, var rest = literal(call.children[1])?[...]
+    else { throw problem }
+    var format: Fragment = "'"
+    while let next = rest.first {
+      guard
+        let (pattern, code) = patterns.first(where: {
+          rest.prefix(4).uppercased().hasPrefix($0.key)
+        })
+      else {
+        guard " -/:.,_".contains(next) else { throw problem }
+        (format, rest) = ("\(format)\(String(next))", rest.dropFirst())
+        continue
+      }
+      let hour: Fragment = "' || printf('%02d', (date_part('hour', \(time)) + 11) % 12 + 1) || '"
+      (format, rest) = (
+        "\(format)\(code.isEmpty ? hour : "\(code)")", rest.dropFirst(pattern.count)
+      )
+      guard pattern != "SS" || rest.first?.isLetter != true else { throw problem }
+    }
+    return "strftime(\(format)', \(time))"
   }
 
   /// Whether the order in which a `SELECT` reads its records is not their append order.
@@ -186,13 +220,21 @@ extension Binder {
       return try aggregate(
         "percentile_at(\(milliseconds(order[0].expression)), \(fraction))", like: call)
     }
+    if call.name == "percentile_disc", arguments.count == 1, order.count == 1 {
+      let (value, flag) = (order[0].expression, order[0].isDescending ? "d" : "a")
+      let condition: Fragment = call.filter.map { "(\($0)) AND " } ?? ""
+      let filter: Fragment = "FILTER (WHERE \(condition)(\(value)) IS NOT NULL)"
+      let key = try sortKey(value, as: types[value])
+      let place: Fragment = "CAST(ceil(count(*) \(filter) * (\(arguments[0]))) AS INTEGER) - 1"
+      return "(sorted_agg(\(value), NULL, '-\(flag)', \(key)) \(filter) ->> max(\(place), 0))"
+    }
     guard let isText = Self.listAggregates[call.name],
       (1...(isText ? 2 : 1)).contains(arguments.count)
     else {
       guard order.isEmpty else {
         throw error(
           "\(call.name)() is unknown or cannot sort its input. Only string_agg, array_agg, "
-            + "json_agg and percentile_cont can.", at: call)
+            + "json_agg, percentile_cont and percentile_disc can.", at: call)
       }
       return nil
     }

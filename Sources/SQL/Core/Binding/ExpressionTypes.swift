@@ -21,13 +21,14 @@ final class ExpressionTypes {
       return table
     }
 
-    /// An input without declared columns may have any field, but an unqualified name prefers a declared column.
+    /// An input whose columns are not complete may have any field, but an unqualified name prefers a declared column.
     func hasColumn(_ stream: String, _ name: String) -> Bool {
       func declares(_ stream: String) -> Bool {
         self[stream]?.columns.contains { $0.name.asciiLowercased == name } == true
       }
       return TableColumns.Metadata.named(name) != nil || declares(stream)
-        || !names.contains(where: declares)
+        || name.hasPrefix(DeclaredColumn.changeFieldPrefix)
+        || self[stream]?.isComplete != true && !names.contains(where: declares)
     }
   }
 
@@ -46,6 +47,11 @@ final class ExpressionTypes {
 
   var inputs: [DeclaredTable] { tables.names.compactMap { tables[$0] } }
 
+  /// - Parameter name: In lowercase.
+  func declaresAnywhere(_ name: String) -> Bool {
+    inputs.contains { $0.columns.contains { $0.name.asciiLowercased == name } }
+  }
+
   func table(of source: Source) -> DeclaredTable? {
     names.stream(of: source).flatMap { tables[$0] }
   }
@@ -62,8 +68,10 @@ final class ExpressionTypes {
   }
 
   /// The declared column whose value the expression has unchanged.
-  func column(of value: Expression) -> DeclaredColumn? {
-    guard case .column(let source, let name) = names.origin(of: value) else { return nil }
+  func column(of value: Expression) -> DeclaredColumn? { column(at: names.origin(of: value)) }
+
+  func column(at origin: NameResolver.Origin) -> DeclaredColumn? {
+    guard case .column(let source, let name) = origin else { return nil }
     return table(of: source)?.columns.first { $0.name == name }
   }
 
@@ -73,7 +81,15 @@ final class ExpressionTypes {
   }
 
   private func common(_ values: [Expression]) -> SQLType {
-    values.lazy.map { self[$0] }.first { $0 != .unknown } ?? .unknown
+    let type = values.lazy.map { self[$0] }.first { $0 != .unknown } ?? .unknown
+    return type == .integer ? numeric(values.filter { $0.name != "null" }) : type
+  }
+
+  /// The type of a number that is computed from these.
+  private func numeric(_ values: [Expression]) -> SQLType {
+    if values.contains(where: { self[$0] == .number }) { return .number }
+    return values.contains { self[$0] == .integer } && values.allSatisfy(isWhole)
+      ? .integer : .unknown
   }
 
   private func infer(_ value: Expression) -> SQLType {
@@ -83,7 +99,10 @@ final class ExpressionTypes {
     switch (value.kind, value.name) {
     case (.literal, _):
       let token = names.tokens[value.token]
-      let keywords: [String: SQLType] = ["current_date": .date, "current_timestamp": .timestamptz]
+      let keywords: [String: SQLType] = [
+        "current_date": .date, "current_timestamp": .timestamptz, "true": .boolean,
+        "false": .boolean,
+      ]
       return keywords[token.syntax] ?? .unknown
     case (.column, _), (.subquery, _): return infer(names.origin(of: value))
     case (.cast, _):
@@ -91,18 +110,18 @@ final class ExpressionTypes {
       return type == .interval ? .duration : type == .paddedText ? .text : type
     case (.call, _): return infer(call: value)
     case (.infix, _): return infer(operation: value)
-    case (.prefix, "-"): return self[value.children[0]].isInterval ? .duration : .unknown
+    case (.prefix, "-"):
+      return self[value.children[0]].isInterval ? .duration : numeric(value.children)
     case (.prefix, "not"), (.between, _), (.membership, _), (.exists, _), (.postfix, _):
       return .boolean
     default: return .unknown
     }
   }
 
-  private func infer(_ origin: NameResolver.Origin) -> SQLType {
+  func infer(_ origin: NameResolver.Origin) -> SQLType {
     switch origin {
     case .column(_, "_time"): .instant
-    case .column(let source, let name):
-      table(of: source)?.columns.first { $0.name == name }.map(SQLType.init) ?? .unknown
+    case .column: column(at: origin).map(SQLType.init) ?? .unknown
     case .expressions(let arms): common(arms)
     case .unknown: .unknown
     }
@@ -122,7 +141,10 @@ final class ExpressionTypes {
     case "date_trunc":
       return call.children.count == 2 && self[call.children[1]] == .timestamp
         ? .timestamp : .timestamptz
-    case "sum", "avg": return common(call.children).isInterval ? .duration : .unknown
+    case "sum", "avg":
+      let type = common(call.children)
+      return type.isInterval ? .duration : call.name == "sum" && type.isNumeric ? type : .unknown
+    case "bool_and", "bool_or", "every": return .boolean
     default: return .unknown
     }
   }
@@ -138,8 +160,10 @@ final class ExpressionTypes {
         return time == .date ? .timestamp : time
       }
       if left.isTime, right.isTime { return left == .date && right == .date ? .integer : .duration }
-      return left == .date && isWhole(operation.children[1]) ? .date : .unknown
-    case "*", "/": return left.isInterval || right.isInterval ? .duration : .unknown
+      return left == .date && isWhole(operation.children[1])
+        ? .date : left.isTime || right.isTime ? .unknown : numeric(operation.children)
+    case "*", "/":
+      return left.isInterval || right.isInterval ? .duration : numeric(operation.children)
     case "and", "or", "like", "ilike", "~": return .boolean
     default: return operation.isComparison ? .boolean : .unknown
     }
@@ -149,5 +173,32 @@ final class ExpressionTypes {
   func isWhole(_ value: Expression) -> Bool {
     let token = names.tokens[value.withoutParentheses.token]
     return self[value] == .integer || token.kind == .number && Int64(token.text) != nil
+  }
+
+  /// The names of a source's columns, if all of them are known.
+  /// - Parameter allowsMore: Whether the declared columns of an input suffice if it may have others.
+  func columnNames(of source: Source, allowsMore: Bool = false, depth: Int = 0) -> [String]? {
+    guard let (renamed, query) = names.subquery(of: source) else {
+      guard let table = table(of: source), table.isComplete || allowsMore else { return nil }
+      return table.columns.isEmpty ? nil : table.columns.map(\.name)
+    }
+    guard renamed.isEmpty else { return renamed.map { names.tokens[$0].text } }
+    var all: [String] = []
+    for result in query.selects[0].results {
+      let value = result.expression?.withoutParentheses
+      if let token = result.nameToken ?? (value?.kind == .column ? value?.token : nil), value != nil
+      {
+        all.append(names.tokens[token].text)
+        continue
+      }
+      // With one source for each star, the work is linear in the depth.
+      guard value == nil, depth < Self.depthMax,
+        query.selects[0].results.count(where: { $0.expression == nil }) == 1,
+        case let sources = names.sources(ofStar: result, in: query.selects[0]), sources.count == 1,
+        let inner = columnNames(of: sources[0], allowsMore: allowsMore, depth: depth + 1)
+      else { return nil }
+      all += inner
+    }
+    return all.isEmpty || Set(all).count < all.count ? nil : all
   }
 }

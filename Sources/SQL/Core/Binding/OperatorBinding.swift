@@ -73,6 +73,7 @@ extension Binder {
     let operands = comparison.children
     let known = operands.map { types[$0] }.filter { $0 != .unknown }
     let deciding = known.first { $0.needsSortKey || [.timestamp, .timestamptz].contains($0) }
+    try checkTypes(of: comparison)
     guard comparison.query == nil, let type = deciding ?? known.first else { return nil }
     var needsKeys = type.needsSortKey
     switch type {
@@ -86,6 +87,22 @@ extension Binder {
     return source(comparison.range, with: converted)
   }
 
+  /// Rejects a column of text that is compared with a number. A ticket converts its values instead.
+  private func checkTypes(of comparison: Expression) throws(SQLError) {
+    let selected = comparison.query?.selects.compactMap { $0.results.first?.expression } ?? []
+    let operands = comparison.children + selected
+    let hasNumber = operands.contains {
+      types[$0].isNumeric || $0.kind == .literal && tokens[$0.token].kind == .number
+    }
+    guard hasNumber, text.clause != .pinned else { return }
+    for operand in operands where [.text, .paddedText, .uuid].contains(types[operand]) {
+      guard let name = types.column(of: operand)?.name else { continue }
+      throw error(
+        "The column \(name) is text, but is compared with a number. Put the number in quotes, or "
+          + "write CAST(\(name) AS numeric).", at: operand)
+    }
+  }
+
   /// A parameter or a literal in quotes takes the type of the other operand, and a date that of a time.
   private func constant(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
     if value.kind == .parameter || literal(value) != nil {
@@ -93,6 +110,8 @@ extension Binder {
       case .date: return "date(\(value))"
       case .timestamp, .timestamptz: return "cast_time(\(value), 'timestamptz')"
       case .boolean: return "cast_boolean(\(value))"
+      case .integer where value.kind == .parameter, .number where value.kind == .parameter:
+        return "(\(value) + 0)"
       default: break
       }
     }
@@ -116,7 +135,7 @@ extension Binder {
       guard Array(text.utf8).withUnsafeBytes(JSONNumber.isSpelled) else {
         throw error("\(text.sqlLiteral) is compared with a number, but is not one.", at: value)
       }
-      return "(\(text))"
+      return UInt64(text) == nil ? "(\(text))" : "\(text)"
     case .uuid: return "\(text.asciiLowercased.sqlLiteral)"
     case .duration: return "interval_ms(\(value))"
     default: return "\(value)"
@@ -156,9 +175,10 @@ extension Binder {
 
   private func bind(product: Expression) throws(SQLError) -> Fragment {
     let (left, right) = (product.children[0], product.children[1])
-    // The sum of a bigint column is a numeric, whose quotient has a fraction.
+    // JSON can spell a whole numeric like an integer, and the sum of a bigint column is a numeric too.
+    let hasFraction = types[product] == .number || isSumOfBigints(left)
     let dividend: Fragment =
-      product.name == "/" && isSumOfBigints(left) ? "CAST(\(left) AS NUMERIC)" : milliseconds(left)
+      product.name == "/" && hasFraction ? "CAST(\(left) AS NUMERIC)" : milliseconds(left)
     return source(
       product.range, with: [(left.range, dividend), (right.range, milliseconds(right))])
   }

@@ -8,6 +8,13 @@ extension Binder {
     if let last = query.limitTokens.last {
       all.append((query.limitTokens.lowerBound...last, limits(of: query)))
     }
+    // Equal intervals can have different spellings, such as '1 day' and '24:00:00'.
+    if case let select = query.selects[0], query.selects.count == 1, select.isDistinct,
+      select.distinctTerms.isEmpty, case let values = select.results.compactMap(\.expression),
+      values.count == select.results.count, values.contains(where: { types[$0] == .interval })
+    {
+      select.distinctTerms = values
+    }
     if let select = query.selects.first(where: { !$0.distinctTerms.isEmpty }) {
       let end = query.order.last?.end ?? select.range.upperBound
       all.append((select.range.lowerBound...end, try bind(distinctOn: select)))
@@ -43,52 +50,35 @@ extension Binder {
 
   // MARK: Results and sources
 
-  /// A cast with `::` keeps the name of its column, and any other expression is named after its text.
-  private func name(of result: Select.Result, _ value: Expression) -> String {
-    var inner = value.withoutParentheses
-    while inner.kind == .cast, tokens[inner.token - 1].syntax == "::" { inner = inner.children[0] }
-    return (result.nameToken ?? (inner.kind == .column ? inner.token : nil)).map { tokens[$0].text }
-      ?? text.source(of: Range(value.range))
-  }
-
-  /// A JSON Schema of the results. Returns nil if they need no declaration, or if some names are unknown.
-  func resultSchema(of query: Query) -> String? {
-    let select = query.selects[0]
-    var columns: [(name: String, type: SQLType)] = []
-    for result in select.results {
-      if let value = result.expression {
-        columns.append((name(of: result, value), types[value]))
-        continue
-      }
-      for item in names.sources(ofStar: result, in: select) {
-        guard let declared = types.table(of: item)?.columns, !declared.isEmpty else { return nil }
-        columns += declared.map { ($0.name, SQLType($0)) }
-      }
-    }
-    let readsDeclared = types.inputs.contains { !$0.columns.isEmpty }
-    guard readsDeclared, columns.contains(where: { $0.type.declaration != nil }) else { return nil }
-    var properties = JSONObject()
-    for (name, type) in columns { properties[name] = ["millrace": type.declaration ?? [:]] }
-    return JSONValue.object(["properties": .object(properties)]).text()
-  }
-
   private func results(of select: Select) -> [Hole] {
     findDependentColumns(of: select)
-    return select.results.compactMap { result in
-      guard let value = result.expression else { return nil }
-      let parts: [Fragment.Part] =
-        result.nameToken != nil
-        ? [.expression(value)]
-        : [.resultStart, .expression(value), .resultEnd(name: name(of: result, value))]
-      return (value.range, Fragment(parts: parts))
-    }
+    return expandedStars(of: select)
+      + select.results.compactMap { result in
+        guard let value = result.expression else { return nil }
+        let parts: [Fragment.Part] =
+          result.nameToken != nil
+          ? [.expression(value)]
+          : [.resultStart, .expression(value), .resultEnd(name: name(of: result, value))]
+        return (value.range, Fragment(parts: parts))
+      }
   }
 
   /// Everything between the result list and `ORDER BY`.
   private func clauses(of select: Select) throws(SQLError) -> [Hole] {
     let conditions = [select.condition, select.having] + select.sources.map(\.condition)
-    var all = holes(
-      conditions.compactMap { $0 } + select.groupConditions + select.groupTerms + select.rows)
+    var all = holes(conditions.compactMap { $0 } + select.groupConditions + select.rows)
+    all += select.groupTerms.map { term in
+      let value = names.expression(ofTerm: term)
+      return (
+        term.range, isIntervalColumn(value) ? "interval_ms(\(source(value.range)))" : "\(term)"
+      )
+    }
+    // SQLite would join the tables before the comma first.
+    if let item = select.sources.drop(while: { !$0.followsComma }).first(where: \.keepsAllRows) {
+      throw text.error(
+        "Put the RIGHT or FULL join before the comma, or write CROSS JOIN instead of the comma.",
+        at: item.range.lowerBound)
+    }
     for window in select.windows { all += try holes(of: window.definition) }
     for item in select.sources {
       switch item.kind {
@@ -112,24 +102,30 @@ extension Binder {
     return all
   }
 
-  /// Finds the ungrouped columns of each table whose whole primary key is in `GROUP BY`.
+  private func isIntervalColumn(_ value: Expression) -> Bool {
+    value.kind == .column && types[value] == .interval
+  }
+
+  /// Finds the ungrouped columns of each table whose whole primary key is in `GROUP BY`, and the intervals, which are
+  /// grouped by their length.
   private func findDependentColumns(of select: Select) {
     let terms = select.groupTerms.map { names.expression(ofTerm: $0).withoutParentheses }
     for item in select.sources where !terms.isEmpty {
-      let grouped = terms.filter { names.source(of: $0) === item }.map { tokens[$0.token].text }
-      guard !grouped.isEmpty, let key = types.table(of: item)?.columns.filter(\.isKey),
-        !key.isEmpty,
-        key.allSatisfy({ grouped.contains($0.name) })
-      else { continue }
+      let own = terms.filter { names.source(of: $0) === item }
+      let grouped = own.map { tokens[$0.token].text }
+      let intervals = own.filter(isIntervalColumn).map { tokens[$0.token].text }
+      let key = types.table(of: item)?.columns.filter(\.isKey) ?? []
+      let hasKey = !key.isEmpty && key.allSatisfy { grouped.contains($0.name) }
       var pending = select.outputs.filter {
         names.expression(ofTerm: $0) === $0 || $0.clause != .orderBy
       }
-      while let value = pending.popLast() {
-        guard !value.isAggregate, !terms.contains(where: { $0 === value }) else { continue }
+      while hasKey || !intervals.isEmpty, let value = pending.popLast() {
+        guard !value.isAggregate, value.kind == .column || !terms.contains(where: { $0 === value })
+        else { continue }
         pending += value.parts
-        guard names.source(of: value) === item, !grouped.contains(tokens[value.token].text) else {
-          continue
-        }
+        guard names.source(of: value) === item, case let name = tokens[value.token].text,
+          intervals.contains(name) || hasKey && !grouped.contains(name)
+        else { continue }
         dependentColumns.insert(ObjectIdentifier(value))
       }
     }
@@ -191,12 +187,11 @@ extension Binder {
         columns.append((name(of: result, value), "\(value)"))
         continue
       }
-      let declared = select.sources.count == 1 ? types.table(of: select.sources[0])?.columns : nil
-      guard let declared, !declared.isEmpty else {
+      guard let known = self.columns(ofStar: result, in: select, allowsMore: true) else {
         throw error(
           "DISTINCT ON needs to know the columns of *. Name them.", at: select.distinctTerms[0])
       }
-      columns += declared.map { ($0.name, "\($0.name.sqlQuoted)") }
+      columns += known.map { ($0.name, reference(to: $0)) }
     }
     guard select.query.selects.count == 1 else {
       throw error("In a UNION, put DISTINCT ON in a subquery.", at: select.distinctTerms[0])
@@ -214,7 +209,7 @@ extension Binder {
       ranking.append(sorting(key, by: term, value))
       order.append(sorting("_order\(String(index))", by: term, value))
     }
-    let partition = select.distinctTerms.map(names.expression(ofTerm:))
+    let partition = select.distinctTerms.map { milliseconds(names.expression(ofTerm: $0)) }
     let sorted: [Fragment] = [ranking, order].map { $0.isEmpty ? "" : " ORDER BY \($0)" }
     inner.append("row_number() OVER (PARTITION BY \(partition)\(sorted[0])) AS _rank")
     let rows = source(

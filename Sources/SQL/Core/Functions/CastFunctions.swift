@@ -9,6 +9,16 @@ enum CastFunctions {
     SQLFunction("castable", 2) { FunctionCall.run($0, $1, $2, CastFunctions.castable) },
     SQLFunction("enum_position", 2) { FunctionCall.run($0, $1, $2, CastFunctions.position) },
     SQLFunction("money_amount", 1) { FunctionCall.run($0, $1, $2, CastFunctions.amount) },
+    SQLFunction("only_row", 2) {
+      FunctionCall.run($0, $1, $2) { call throws(SQLError) in
+        if sqlite3_value_int64(call.arguments[1]) > 1 {
+          try call.connection.reject(
+            "A subquery that stands for one value has several rows. Aggregate them, or choose one "
+              + "with ORDER BY and LIMIT 1.")
+        }
+        call.finishWithFirstArgument()
+      }
+    },
     SQLFunction("greatest", -1) {
       FunctionCall.run($0, $1, $2) { call throws(SQLError) in
         try CastFunctions.extreme(call, isHighest: true)

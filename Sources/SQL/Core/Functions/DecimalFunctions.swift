@@ -111,6 +111,15 @@ enum DecimalFunctions {
     return Operation.subtract.apply(first, second)?.real
   }
 
+  /// The remainder of two reals as decimals, or nil if they have more than 15 digits or the divisor is 0.
+  static func remainder(_ left: Double, _ right: Double) -> Double? {
+    guard let first = ExactDecimal(left), let second = ExactDecimal(right),
+      case let scale = max(first.scale, second.scale), let dividend = first.units(atScale: scale),
+      let divisor = second.units(atScale: scale), divisor != 0
+    else { return nil }
+    return ExactDecimal(units: dividend % divisor, scale: scale).real
+  }
+
   /// What a decimal of up to 15 digits has lost by being rounded to `number`. It is 0 for other reals.
   @inline(always)
   static func residual(of number: Double) -> Double {
@@ -136,10 +145,11 @@ enum DecimalFunctions {
     guard types.0 != SQLITE_NULL, types.1 != SQLITE_NULL,
       let operation = Operation(rawValue: sqlite3_value_int(call.arguments[2]))
     else { return }
-    if types == (SQLITE_INTEGER, SQLITE_INTEGER),
-      let result = operation.apply(sqlite3_value_int64(left), sqlite3_value_int64(right))
-    {
-      return call.finish(.integer(result))
+    if types == (SQLITE_INTEGER, SQLITE_INTEGER) {
+      if let result = operation.apply(sqlite3_value_int64(left), sqlite3_value_int64(right)) {
+        return call.finish(.integer(result))
+      }
+      try call.rejectOverflow()
     }
     if let first = decimal(left), let second = decimal(right),
       let real = operation.apply(first, second)?.real

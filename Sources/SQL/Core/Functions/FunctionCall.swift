@@ -46,6 +46,11 @@ struct FunctionCall {
     try connection.reject(message, value: index < count ? self[index] : .null)
   }
 
+  func rejectOverflow() throws(SQLError) {
+    guard connection.isExact else { return }
+    try reject("Integer overflow. For an approximate result, cast an operand to double precision.")
+  }
+
   func finish(_ text: String) {
     var text = text
     text.withUTF8 { finish(.text(RawBytes($0))) }

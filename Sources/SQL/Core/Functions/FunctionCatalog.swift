@@ -20,7 +20,8 @@ enum FunctionCatalog {
 
   /// The aggregates that binding replaces.
   static let unboundAggregates = StatementOutline.words(
-    "array_agg bool_and bool_or every json_agg jsonb_agg percentile_cont string_agg")
+    "array_agg bool_and bool_or every json_agg jsonb_agg percentile_cont percentile_disc string_agg"
+  )
 
   /// The aggregate and window functions, except `min` and `max`, which are also scalar functions.
   static let aggregates = StatementOutline.words(
@@ -52,7 +53,7 @@ enum FunctionCatalog {
     "json_each": "json_each() in FROM", "json_tree": "json_tree() in FROM",
     "json_extract_string": "x->>path", "json_value": "x->>path", "extractjsonfield": "x->>path",
     "json_keys": "the column key of json_each()",
-    "to_char": "strftime()", "date_format": "strftime()",
+    "date_format": "strftime()",
     "from_unixtime": "to_timestamp()", "any_value": "first()", "quantile_cont": "percentile()",
     "latest_by_offset": "max_by(x, _offset)", "earliest_by_offset": "min_by(x, _offset)",
     "approx_count_distinct": "count(DISTINCT x)", "count_if": "count(*) FILTER (WHERE ...)",

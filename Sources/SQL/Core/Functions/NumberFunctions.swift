@@ -1,13 +1,25 @@
-// Sums without accumulated rounding errors, variances, and logarithms that are exact for powers of their base.
+// Sums without accumulated rounding errors, variances, and the mathematical functions that can lack a result.
 import CSQLite
 import Glibc
 import Wire
 
 enum NumberFunctions {
   static let scalars = [
-    SQLFunction("log10", 1) { NumberFunctions.logarithm($0, $1, $2, log10) },
-    SQLFunction("log", 1) { NumberFunctions.logarithm($0, $1, $2, log10) },
-    SQLFunction("log2", 1) { NumberFunctions.logarithm($0, $1, $2, log2) },
+    SQLFunction("ln", 1) { compute($0, $1, $2) { x, _ in x > 0 ? log(x) : .nan } },
+    SQLFunction("log", 1) { compute($0, $1, $2) { x, _ in x > 0 ? log10(x) : .nan } },
+    SQLFunction("log10", 1) { compute($0, $1, $2) { x, _ in x > 0 ? log10(x) : .nan } },
+    SQLFunction("log2", 1) { compute($0, $1, $2) { x, _ in x > 0 ? log2(x) : .nan } },
+    SQLFunction("sqrt", 1) { compute($0, $1, $2) { x, _ in x.squareRoot() } },
+    SQLFunction("exp", 1) { compute($0, $1, $2) { x, _ in exp(x) } },
+    SQLFunction("acos", 1) { compute($0, $1, $2) { x, _ in acos(x) } },
+    SQLFunction("asin", 1) { compute($0, $1, $2) { x, _ in asin(x) } },
+    SQLFunction("pow", 2) { compute($0, $1, $2, pow) },
+    SQLFunction("power", 2) { compute($0, $1, $2, pow) },
+    SQLFunction("mod", 2) {
+      let isExact = SQLConnection.from(sqlite3_user_data($0)).isExact
+      compute($0, $1, $2) { x, y in (isExact ? DecimalFunctions.remainder(x, y) : nil) ?? fmod(x, y)
+      }
+    },
   ]
 
   static let aggregates = [
@@ -36,16 +48,27 @@ enum NumberFunctions {
       window: name, step: { Variance.step($0, $1, $2, sign: 1) },
       inverse: { Variance.step($0, $1, $2, sign: -1) }, value: value)
   }
+}
 
-  private static func logarithm(
-    _ context: OpaquePointer?, _ count: Int32, _ arguments: UnsafeMutablePointer<OpaquePointer?>?,
-    _ function: (Double) -> Double
-  ) {
-    let argument = arguments?[0]
-    guard [SQLITE_INTEGER, SQLITE_FLOAT].contains(sqlite3_value_numeric_type(argument)),
-      case let number = sqlite3_value_double(argument), number > 0
-    else { return }
-    sqlite3_result_double(context, function(number))
+/// Applies a function to the first and the last argument.
+private func compute(
+  _ context: OpaquePointer?, _ count: Int32, _ arguments: UnsafeMutablePointer<OpaquePointer?>?,
+  _ function: (Double, Double) -> Double
+) {
+  FunctionCall.run(context, count, arguments) { call throws(SQLError) in
+    let isExact = call.connection.isExact
+    for argument in call.arguments {
+      if isExact { try call.connection.requireNumber(argument) }
+      guard sqlite3_value_numeric_type(argument) <= SQLITE_FLOAT else { return }
+    }
+    let result = function(
+      sqlite3_value_double(call.arguments[0]), sqlite3_value_double(call.arguments[call.count - 1]))
+    if isExact, !result.isFinite {
+      try call.reject(
+        "A mathematical function has no finite result, as for sqrt(-1), ln(0) or mod(x, 0). "
+          + "Exclude such values with CASE or nullif().")
+    }
+    sqlite3_result_double(context, result)
   }
 }
 

@@ -46,17 +46,42 @@ extension FieldObservations: MessageStruct {
 
 // MARK: - Filters
 
+extension DeclaredColumn: MessageStruct {
+  package static var blank: Self { Self(name: "") }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&name)
+    code(&scale)
+    code(&ignoresCase)
+    code(&type)
+    code(&labels)
+    code(&isKey)
+  }
+}
+
+extension DeclaredTable: MessageStruct {
+  package static var blank: Self { Self(name: "", columns: []) }
+
+  package mutating func codeFields(with code: inout FieldCoder) {
+    code(&name)
+    code(&columns)
+    code(&hasSeveralShards)
+    code(&isComplete)
+  }
+}
+
 extension FilterSpec: MessageField {
   package func write(to body: inout ByteBuffer) {
     body.put(pinned)
     body.put(condition)
     body.put(projection)
+    body.put(table)
   }
 
   package init(from body: inout ByteBuffer) throws(MessageFailure) {
     let spec = try FilterSpec(
       pinned: body.take(String?.self), condition: body.take(String?.self),
-      projection: body.take(String?.self))
+      projection: body.take(String?.self), table: body.take(DeclaredTable?.self))
     guard let spec else { throw .malformed }
     self = spec
   }

@@ -31,6 +31,9 @@ extension StatementRewriter {
       }
     }
     let isReversed = isConstant(left) && !isConstant(right)
+    if !comparison.isInequality {
+      rejectAmbiguity(of: isReversed ? right : left, [isReversed ? left : right], in: comparison)
+    }
     compare(
       isReversed ? right : left, with: [isReversed ? left : right],
       isOrdered: comparison.isInequality)
@@ -51,6 +54,7 @@ extension StatementRewriter {
       return edits.wrap(membership.range, "+(", ")", isInnermost: true)
     }
     guard let query = membership.query else {
+      rejectAmbiguity(of: subject, Array(membership.children[1...]), in: membership)
       return compare(subject, with: Array(membership.children[1...]), isOrdered: false)
     }
     let items = names.origin(ofResult: 0, of: query)
@@ -62,15 +66,14 @@ extension StatementRewriter {
     check(names.origin(of: subject), against: items)
   }
 
-  /// Checks the values that `UNION`, `EXCEPT` and `INTERSECT` compare, and a field that `UNION ALL` combines.
+  /// Checks the values that `UNION`, `EXCEPT` and `INTERSECT` compare.
   func checkArms(of query: Query) {
-    let comparesRows = query.hasSetOperation
-    for (first, second) in zip(query.selects, query.selects.dropFirst()) {
+    for (first, second) in zip(query.selects, query.selects.dropFirst())
+    where query.hasSetOperation {
       for (one, other) in zip(first.results, second.results) {
         guard let one = one.expression, let other = other.expression else { break }
-        guard one.kind == .column, other.kind == .column, comparesRows || one.name == other.name
-        else { continue }
-        checkFields(names.origin(of: one), names.origin(of: other), areJoined: comparesRows)
+        guard one.kind == .column, other.kind == .column else { continue }
+        checkFields(names.origin(of: one), names.origin(of: other))
       }
     }
   }
@@ -79,21 +82,18 @@ extension StatementRewriter {
     for name in select.joinColumnTokens.map({ tokens[$0].text }) {
       let origins = select.sources.compactMap { names.origin(ofColumn: name, in: $0) }
       for (one, other) in zip(origins, origins.dropFirst()) {
-        checkFields(one, other, areJoined: true)
+        checkFields(one, other)
       }
     }
   }
 
   /// Does nothing unless both are fields.
-  /// - Parameter areJoined: Whether their text must be identical to match.
-  private func checkFields(
-    _ one: NameResolver.Origin, _ other: NameResolver.Origin, areJoined: Bool
-  ) {
+  private func checkFields(_ one: NameResolver.Origin, _ other: NameResolver.Origin) {
     guard case .column = one, case .column = other, let first = probe(for: one),
       let second = probe(for: other)
     else { return }
     checks.pairs.append((first, second))
-    if areJoined { checks.joinedFields.append((first, second)) }
+    checks.joinedFields.append((first, second))
   }
 
   /// Makes text in the expression compare and sort by `TimeOrder`, unless it cannot be a time.
@@ -134,28 +134,13 @@ extension StatementRewriter {
       collate(subject, isQuiet: !isOrdered && !operands.contains(where: isComputedTime))
     } else if !isOrdered, !isCollated, operands.allSatisfy({ kinds[$0] == .unknown }) {
       if joinsSources(operands) {
-        for other in others { checkFields(origin, names.origin(of: other), areJoined: true) }
+        for other in others { checkFields(origin, names.origin(of: other)) }
       } else if !connection.isTicket {
         collate(subject, isQuiet: true)
       }
     }
     if isOrdered { expect(.ordered, of: origin) }
     for other in others { check(origin, against: names.origin(of: other)) }
-  }
-
-  /// Makes it an error to order text and a number. A ticket converts its values instead.
-  private func requireSameType(of operands: [Expression]) {
-    guard connection.isExact, !connection.isTicket,
-      let known = operands.first(where: { kinds[$0].isNumeric || kinds[$0].isText }),
-      !operands.contains(where: { kinds.converts(names.origin(of: $0)) })
-    else { return }
-    // A call would keep a join from using an index on the field.
-    for operand in operands
-    where kinds[operand] == .unknown && (isConstant(known) || !joinsSources([operand, known])) {
-      wrap(
-        operand, in: RewriteFunctions.sameType, kinds[known].isNumeric ? "1" : "0",
-        label(operand).sqlLiteral)
-    }
   }
 
   /// Whether one side is known to be a time, which the other may spell differently. A join on two fields stays
@@ -175,7 +160,7 @@ extension StatementRewriter {
   }
 
   /// Whether the operands may come from different rows, so that a comparison may need an index.
-  private func joinsSources(_ operands: [Expression]) -> Bool {
+  func joinsSources(_ operands: [Expression]) -> Bool {
     let select = operands[0].select
     if select.sources.count != 1 || select.query.outer != nil,
       operands.contains(where: { $0.contains { $0.query != nil } })
@@ -240,9 +225,9 @@ extension StatementRewriter {
     for (one, other) in [(left, right), (right, left)] {
       let (kind, otherKind) = (kinds[one], kinds[other])
       if one.expression?.name == "->", one.expression?.kind == .infix {
-        guard otherKind.isText || otherKind.isNumeric else { continue }
-        checks.notes.insert(
-          "The operator -> returns JSON, which never equals text or a number. Use ->>.")
+        guard otherKind.isText || otherKind.isNumeric, let arrow = one.expression else { continue }
+        noteMistake(
+          "The operator -> returns JSON, which never equals text or a number. Use ->>.", at: arrow)
       } else if case .column(_, "_key") = other {
         // A key converts the value of an expression, but not that of a column.
         if kind == .unknown, case .column = one { expect(.key, of: one) }

@@ -74,7 +74,8 @@ extension StatementRewriter {
     if kinds[cast] == .number, mayBeText(cast.children[0]) { wrap(cast.children[0], as: .number) }
     guard isDecimal(cast), type.count >= 4, type[1] == "(" else { return }
     let scale = type[3] == "," && type.count == 6 ? Int(type[4]) : 0
-    if let scale { wrap(cast.children[0], in: RewriteFunctions.scaled, "\(scale)") }
+    guard let scale, let precision = Int(type[2]) else { return }
+    wrap(cast.children[0], in: RewriteFunctions.scaled, "\(scale)", "\(precision)")
   }
 
   func rewriteCall(_ call: Expression) {

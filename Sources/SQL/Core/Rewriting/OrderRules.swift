@@ -13,7 +13,7 @@ extension StatementRewriter {
     where window.frame == "range" && window.hasDistance {
       guard let term = window.order.first?.expression else { continue }
       if kinds[term].isText {
-        checks.notes.insert("A window is ordered by \(ValueProbe.rangeProblem)")
+        noteMistake("A window is ordered by \(ValueProbe.rangeProblem)", at: term)
       }
       expect(.ranged, of: names.origin(of: term))
     }

@@ -13,9 +13,9 @@ extension StatementRewriter {
         argument.contains { $0.kind == .column && names.source(of: $0)?.select === select }
       }
       guard !readsLeftSide else {
-        checks.notes.insert(
+        noteMistake(
           "A RIGHT or FULL JOIN with the elements of a field of its left side has no defined "
-            + "result. Use JOIN or LEFT JOIN.")
+            + "result. Use JOIN or LEFT JOIN.", at: arguments[0])
         continue
       }
       edits.wrap(source.range, "(SELECT \(table).* FROM", "LIMIT -1 OFFSET 0) AS \(table)")

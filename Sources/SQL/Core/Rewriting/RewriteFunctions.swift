@@ -19,6 +19,7 @@ enum RewriteFunctions {
   static let timeKey = FunctionCatalog.internalName("time_key")
   static let arrayContains = FunctionCatalog.internalName("array_contains")
   static let sameType = FunctionCatalog.internalName("same_type")
+  static let spelledNumber = FunctionCatalog.internalName("spelled_number")
   static let epochTime = FunctionCatalog.internalName("epoch_time")
   static let term = FunctionCatalog.internalName("term")
   static let difference = FunctionCatalog.internalName("difference")
@@ -49,11 +50,15 @@ enum RewriteFunctions {
       FunctionCall.run($0, $1, $2, TicketFunctions.escape)
     },
     SQLFunction(sameType, 3) { FunctionCall.run($0, $1, $2, RewriteFunctions.requireType) },
+    SQLFunction(spelledNumber, 1) { context, _, arguments in
+      guard sqlite3_value_type(arguments?[0]) == SQLITE_TEXT else { return }
+      RewriteFunctions.number(spelledBy: SQLValue.bytes(of: arguments?[0]))?.setResult(of: context)
+    },
     SQLFunction(epochTime, 1) { FunctionCall.run($0, $1, $2, RewriteFunctions.scaleEpochTime) },
     SQLFunction(term, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.convertTerm) },
     SQLFunction(difference, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.subtract) },
     SQLFunction(divide, 3) { FunctionCall.run($0, $1, $2, RewriteFunctions.computeQuotient) },
-    SQLFunction(scaled, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.scale) },
+    SQLFunction(scaled, 3) { FunctionCall.run($0, $1, $2, RewriteFunctions.scale) },
     SQLFunction(rounded, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.round) },
     SQLFunction(observed, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.observe) },
     SQLFunction(lookup, 3) { FunctionCall.run($0, $1, $2, RewriteFunctions.lookUp) },
@@ -104,11 +109,25 @@ enum RewriteFunctions {
     call.finishWithFirstArgument()
   }
 
-  /// Takes an operand of an inequality, whether the other one is a number, and the operand's label.
+  /// Returns the number that a cast would find in the text. Booleans count as numbers.
+  static func number(spelledBy text: RawBytes) -> SQLValue? {
+    guard let first = text.first, text.count <= 64 else { return nil }
+    if first > UInt8(ascii: "9") {
+      return text.elementsEqual("true".utf8)
+        ? .integer(1) : text.elementsEqual("false".utf8) ? .integer(0) : nil
+    }
+    guard JSONNumber.isSpelled(by: text) else { return nil }
+    let digits = String(decoding: text.filter { $0 > 0x20 }, as: UTF8.self)
+    return Int64(digits).map(SQLValue.integer) ?? Double(digits).map(SQLValue.real)
+  }
+
+  /// Takes an operand of a comparison, a value of the other operand's type, and the first one's label.
   private static func requireType(_ call: FunctionCall) throws(SQLError) {
-    let type = sqlite3_value_type(call.arguments[0])
-    let expectsNumber = sqlite3_value_int(call.arguments[1]) != 0
-    if expectsNumber ? type == SQLITE_TEXT : type <= SQLITE_FLOAT {
+    let (type, other) = (
+      sqlite3_value_type(call.arguments[0]), sqlite3_value_type(call.arguments[1])
+    )
+    let expectsNumber = other <= SQLITE_FLOAT
+    if expectsNumber ? type == SQLITE_TEXT : other == SQLITE_TEXT && type <= SQLITE_FLOAT {
       let label = call.text(2)?.string ?? ""
       try call.reject(
         expectsNumber
@@ -162,10 +181,10 @@ enum RewriteFunctions {
   /// Two dates differ by days, as in PostgreSQL, and other times by milliseconds.
   private static func subtract(_ call: FunctionCall) throws(SQLError) {
     let (left, right) = (call[0], call[1])
-    if case .integer(let first) = left, case .integer(let second) = right,
-      case (let result, false) = first.subtractingReportingOverflow(second)
-    {
-      return call.finish(.integer(result))
+    if case .integer(let first) = left, case .integer(let second) = right {
+      let (result, overflow) = first.subtractingReportingOverflow(second)
+      guard overflow else { return call.finish(.integer(result)) }
+      try call.rejectOverflow()
     }
     if let first = left.number, let second = right.number,
       call.arguments.contains(where: { sqlite3_value_type($0) == SQLITE_FLOAT })
@@ -212,8 +231,13 @@ enum RewriteFunctions {
     call.finish(.real(sqlite3_value_double(left) / sqlite3_value_double(right)))
   }
 
-  /// Rounds to the scale of a `DECIMAL`. An integer stays exact.
+  /// Takes a number, and the scale and the precision of a `DECIMAL`. An integer stays exact.
   private static func scale(_ call: FunctionCall) throws(SQLError) {
+    let places = sqlite3_value_double(call.arguments[1])
+    let limit = pow(10, sqlite3_value_double(call.arguments[2]) - places) - pow(10, -places) / 2
+    if call.connection.isExact, abs(sqlite3_value_double(call.arguments[0])) >= limit {
+      try call.reject("A number is too large for its cast to numeric. Raise the precision.")
+    }
     guard sqlite3_value_numeric_type(call.arguments[0]) == SQLITE_FLOAT else {
       return call.finishWithFirstArgument()
     }
@@ -299,7 +323,7 @@ extension FunctionCall {
     let database = try connection.helperDatabase()
     let statement = try database.statement(sql)
     defer { sqlite3_reset(statement) }
-    for index in 0..<count {
+    for index in 0..<min(count, 2) {
       try database.check(sqlite3_bind_value(statement, Int32(index + 1), arguments[index]))
     }
     if try database.step(statement) { finish(SQLValue(sqlite3_column_value(statement, 0))) }

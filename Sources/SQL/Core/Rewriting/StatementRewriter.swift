@@ -191,6 +191,7 @@ package final class StatementRewriter {
     case .call: rewriteCall(expression)
     case .between: compare(children[0], with: Array(children[1...]), isOrdered: true)
     case .membership: rewriteMembership(expression)
+    case .subquery: expression.query.map(requireOneRow)
     case .conditional where tokens[expression.token + 1].syntax != "when":
       let cases = stride(from: 1, to: children.count - 1, by: 2).map { children[$0] }
       compare(children[0], with: cases, isOrdered: false)

@@ -45,24 +45,12 @@ final class ValueProbe {
     (stream != nil ? "The field " : lookup != nil ? "The path " : "The value of ") + label
   }
 
-  /// `FieldObservations` has the warnings about a field that is compared with text or a number.
-  fileprivate var problems: [String] {
-    let (isText, isNumber) = (types.contains(.text), types.contains(.number))
-    let isContainer = types.contains(.container)
-    let problems: [(Bool, String)] = [
-      (isText && uses.contains(.ranged), Self.rangeProblem),
+  /// The uses that make the result wrong.
+  fileprivate var faults: [String] {
+    let faults: [(Bool, String)] = [
+      (types.contains(.text) && uses.contains(.ranged), Self.rangeProblem),
       (
-        isText && uses.contains(.number) && stream == nil,
-        "text but is compared with a number. Text is greater than every number. Use "
-          + "CAST(... AS REAL) to compare it as a number, or ms() if it is a date."
-      ),
-      (
-        isNumber && uses.contains(.text) && stream == nil,
-        "numbers but is compared with text, which never equals a number. Remove the quotes, or use "
-          + "CAST(... AS TEXT)."
-      ),
-      (
-        isNumber && uses.contains(.key),
+        types.contains(.number) && uses.contains(.key),
         "numbers, but _key is text, so it never equals a number. Convert the number, as in "
           + "u._key = CAST(o.user AS TEXT), or compare it with a field."
       ),
@@ -72,8 +60,27 @@ final class ValueProbe {
           + "them by size."
       ),
       (
-        isText && uses.contains(.milliseconds),
+        types.contains(.text) && uses.contains(.milliseconds),
         "text but is compared with milliseconds. Convert it with ms(\(label))."
+      ),
+    ]
+    return faults.filter(\.0).map { "\(subject) contains \($0.1)" }
+  }
+
+  /// `FieldObservations` has the warnings about a field that is compared with text or a number.
+  fileprivate var problems: [String] {
+    let (isText, isNumber) = (types.contains(.text), types.contains(.number))
+    let isContainer = types.contains(.container)
+    let problems: [(Bool, String)] = [
+      (
+        isText && uses.contains(.number) && stream == nil,
+        "text but is compared with a number. Text is greater than every number. Use "
+          + "CAST(... AS REAL) to compare it as a number, or ms() if it is a date."
+      ),
+      (
+        isNumber && uses.contains(.text) && stream == nil,
+        "numbers but is compared with text, which never equals a number. Remove the quotes, or use "
+          + "CAST(... AS TEXT)."
       ),
       (
         types.contains(.boolean) && uses.contains(.text),
@@ -133,19 +140,19 @@ final class ValueChecks {
     probe.stream.map { typesOfField(probe.label, $0) } ?? probe.types
   }
 
-  /// Returns the observations since the previous call. Call it before the scans forget their types.
-  func takeObservations(keeping keeps: Bool) -> FieldObservations {
-    var observations = FieldObservations()
-    observations.notes = notes
-    for probe in probes {
-      probe.types = types(of: probe)
-      guard !probe.types.isEmpty, !probe.uses.isEmpty else { continue }
-      observations.notes.formUnion(probe.problems.map { "\(probe.subject) contains \($0)" })
-    }
+  func requireNoFaults() throws(SQLError) {
+    if let fault = faults.first { throw SQLError(.failed, fault) }
+  }
+
+  /// The reasons why the result so far is wrong, which only all values of a field together can show. They fail an
+  /// ad-hoc statement. A query or view has already committed results by then, and gets warnings.
+  private var faults: [String] {
+    for probe in probes { probe.types = types(of: probe) }
+    var faults = probes.filter { !$0.uses.isEmpty }.flatMap(\.faults)
     for (first, second) in pairs {
       for (text, number) in [(first, second), (second, first)]
       where text.types.intersection([.text, .number]) == .text && number.types.contains(.number) {
-        observations.notes.insert(
+        faults.append(
           "\(text.subject) contains text but is compared with numbers in \(number.label), which "
             + "text never equals. Convert one side with CAST.")
       }
@@ -157,9 +164,19 @@ final class ValueChecks {
       let isStage = [first, second].contains { $0.stream?.hasPrefix(StageText.namePrefix) == true }
       guard one != 0, other != 0, isStage ? (one | other).nonzeroBitCount > 1 : one & other == 0
       else { continue }
-      observations.notes.insert(
+      faults.append(
         "A join compares \(first.label) and \(second.label) as text, but they spell times "
           + "differently. Apply ms() to both sides.")
+    }
+    return faults
+  }
+
+  /// Returns the observations since the previous call. Call it before the scans forget their types.
+  func takeObservations(keeping keeps: Bool) -> FieldObservations {
+    var observations = FieldObservations()
+    observations.notes = notes.union(faults)
+    for probe in probes where !probe.types.isEmpty && !probe.uses.isEmpty {
+      observations.notes.formUnion(probe.problems.map { "\(probe.subject) contains \($0)" })
     }
     for probe in probes {
       if probe.lookups > 0 {

@@ -8,8 +8,11 @@ package struct EqualityFinder {
   private let tokens: [SQLToken]
 
   /// Parses the condition without compiling it. The result is empty if it has a syntax error or a subquery.
-  package static func equalities(in condition: String) -> FilterEqualities {
-    guard let text = try? SQLText(filter: condition, in: .condition),
+  package static func equalities(
+    in condition: String, of table: DeclaredTable? = nil, isTicket: Bool = false
+  ) -> FilterEqualities {
+    guard
+      let text = try? SQLText(filter: condition, in: isTicket ? .pinned : .condition, of: table),
       let tree = SyntaxTree(text.tokens), tree.selects.count == 1,
       let root = tree.selects[0].condition
     else { return [:] }

@@ -241,10 +241,10 @@ final class SyntaxParser {
   }
 
   private func result(in select: Select) throws(Failure) -> Select.Result {
-    if skip("*") { return Select.Result() }
+    if skip("*") { return Select.Result(starToken: position - 1) }
     if peek(1) == ".", peek(2) == "*" {
       position += 3
-      return Select.Result(nameToken: position - 3)
+      return Select.Result(nameToken: position - 3, starToken: position - 1)
     }
     return Select.Result(expression: try expression(in: select), nameToken: try alias())
   }
@@ -266,9 +266,13 @@ final class SyntaxParser {
   private func joins(in select: Select) throws(Failure) {
     var words: [String] = []
     repeat {
-      if words.contains("right") || words.contains("full") { select.hasIrregularJoin = true }
+      let (first, followsComma) = (select.sources.count, tokens[position - 1].syntax == ",")
       try source(in: select)
       let source = select.sources[select.sources.count - 1]
+      if followsComma, first == select.sources.count - 1 { source.followsComma = true }
+      if words.contains("right") || words.contains("full") {
+        (select.hasIrregularJoin, source.keepsAllRows) = (true, true)
+      }
       if words.contains("left") || words.contains("full") { source.isOptional = true }
       if skip("on") {
         let condition = try expression(in: select)
@@ -301,10 +305,11 @@ final class SyntaxParser {
         nesting += 1
         guard nesting < Self.nestingMax else { throw Failure() }
         select.hasIrregularJoin = true
+        let isFirst = select.sources.isEmpty
         try joins(in: select)
         nesting -= 1
         try expect(")")
-        _ = try alias()
+        if try alias() != nil || !isFirst { select.hasNestedJoin = true }
         return
       }
       kind = .subquery(try query(parent: select.query, outer: select.query.outer))

@@ -132,6 +132,9 @@ package final class Source {
   var columnTokens: [Int] = []
   /// Whether an outer join can supply NULL instead of its row.
   package var isOptional = false
+  /// Whether it follows `RIGHT JOIN` or `FULL JOIN`.
+  package var keepsAllRows = false
+  var followsComma = false
   package var condition: Expression?
   /// The names in its `USING` clause.
   package var joinColumnTokens: [Int] = []
@@ -153,6 +156,7 @@ package final class Select {
     package var expression: Expression?
     /// The alias, or the qualifier of `*`.
     package var nameToken: Int?
+    var starToken = 0
   }
 
   package var results: [Result] = []
@@ -173,6 +177,8 @@ package final class Select {
   var range = 0...0
   /// Whether it has a `RIGHT` or `FULL` join, or a join in parentheses.
   package var hasIrregularJoin = false
+  /// Whether parentheses make it join its sources in another order than from left to right, or name the result.
+  package var hasNestedJoin = false
   /// The lowercase names in its `USING` clauses.
   var joinColumns: Set<String> = []
   var joinColumnTokens: [Int] { sources.flatMap(\.joinColumnTokens) }

@@ -53,7 +53,7 @@ package final class ValueKinds {
   private static let pickingFunctions = StatementOutline.words(
     """
     castable first first_value last last_value likelihood likely max_by min_by nth_value \
-    nullif unlikely
+    nullif only_row unlikely
     """)
   private static let arithmetic = StatementOutline.words("* / % & | << >>")
 

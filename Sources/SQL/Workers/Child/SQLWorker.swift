@@ -82,7 +82,9 @@ package final class SQLWorker {
     let outcome = Result { () throws(SQLError) -> FilterResult in
       if message.kind == .equalities {
         var result = FilterResult(end: .zero)
-        result.equalities = spec.condition.map(EqualityFinder.equalities(in:))
+        result.equalities = (spec.condition ?? spec.pinned).map {
+          EqualityFinder.equalities(in: $0, of: spec.table, isTicket: spec.condition == nil)
+        }
         return result
       }
       let now = Duration.monotonicNow

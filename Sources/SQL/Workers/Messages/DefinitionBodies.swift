@@ -58,29 +58,6 @@ extension BoundStatement: MessageStruct {
   }
 }
 
-extension DeclaredColumn: MessageStruct {
-  package static var blank: Self { Self(name: "") }
-
-  package mutating func codeFields(with code: inout FieldCoder) {
-    code(&name)
-    code(&scale)
-    code(&ignoresCase)
-    code(&type)
-    code(&labels)
-    code(&isKey)
-  }
-}
-
-extension DeclaredTable: MessageStruct {
-  package static var blank: Self { Self(name: "", columns: []) }
-
-  package mutating func codeFields(with code: inout FieldCoder) {
-    code(&name)
-    code(&columns)
-    code(&hasSeveralShards)
-  }
-}
-
 extension ContinuousDefinition.Join: MessageField {
   package func write(to body: inout ByteBuffer) {
     body.put(table)

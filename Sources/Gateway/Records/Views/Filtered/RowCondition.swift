@@ -8,12 +8,15 @@ struct RowCondition {
   let equalities: FilterEqualities
   /// Whether a row that satisfies `equalities` matches.
   private let isOnlyEqualities: Bool
+  /// The constants of `equalities` for which SQL raises no error.
+  private let accepted: FilterEqualities
 
   /// - Parameter equalities: The result of `FilterEvaluator.findEqualities` for `text`.
-  init(_ text: String, _ equalities: FilterEqualities) {
+  init(_ text: String, _ equalities: FilterEqualities, isTicket: Bool = false) {
     // Rows have no headers.
     let usable = equalities.filter { if case .header = $0.key { false } else { true } }
-    self.equalities = usable
+    self.equalities = usable.inBothTypes
+    accepted = isTicket ? self.equalities : usable
     // A comparison that the worker did not recognize, or two with the same field, would make the numbers differ.
     isOnlyEqualities = FilterText(text).comparisonCount == usable.count
   }
@@ -27,7 +30,7 @@ struct RowCondition {
       case .unknown: isCertain = false
       case .constant(let constant, let isExact):
         guard constants.contains(constant) else { return false }
-        isCertain = isCertain && isExact
+        isCertain = isCertain && isExact && accepted[field]?.contains(constant) == true
       }
     }
     return isCertain ? true : nil
@@ -67,24 +70,6 @@ enum RowField {
 }
 
 extension FilterEqualities {
-  /// Has each integer as a number and as text, because a ticket's value takes the type of its column.
-  var inBothTypes: FilterEqualities {
-    var result = self
-    for (field, constants) in self where field != .key {
-      for constant in constants {
-        switch constant {
-        case .integer(let number): result[field]?.insert(.text(Array(String(number).utf8)))
-        case .text(let bytes):
-          guard let number = Int64(String(decoding: bytes, as: UTF8.self)),
-            String(number).utf8.elementsEqual(bytes)
-          else { continue }
-          result[field]?.insert(.integer(number))
-        }
-      }
-    }
-    return result
-  }
-
   /// Returns every combination of the constants of the longest prefix of `fields` that has at most `countMax` of them.
   /// The prefix ends before a field that is not compared.
   func combinations(of fields: [IndexedField], countMax: Int) -> [[FilterConstant]] {

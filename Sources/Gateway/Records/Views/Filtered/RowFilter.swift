@@ -73,6 +73,12 @@ package final class RowFilter {
   /// Whether a ticket hides the other rows from the client.
   var isPinned: Bool { sql.spec.pinned != nil }
 
+  private func part(pinned: String? = nil, condition: String? = nil, projection: String? = nil)
+    -> FilterSpec?
+  {
+    FilterSpec(pinned: pinned, condition: condition, projection: projection, table: sql.spec.table)
+  }
+
   // MARK: Equalities
 
   /// Checks the client's expressions and finds the equalities. Must succeed before the members below are used.
@@ -96,8 +102,7 @@ package final class RowFilter {
   }
 
   private func check(done: @escaping (SQLError?) -> Void) {
-    guard let spec = FilterSpec(condition: sql.spec.condition, projection: sql.spec.projection)
-    else {
+    guard let spec = part(condition: sql.spec.condition, projection: sql.spec.projection) else {
       return done(nil)
     }
     SQLFilter.retryWhileBusy(on: executor) { [evaluator] reply in
@@ -110,13 +115,13 @@ package final class RowFilter {
   private func analyze(
     _ text: String?, isTicket: Bool, done: @escaping (Result<RowCondition?, SQLError>) -> Void
   ) {
-    guard let text, let spec = FilterSpec(condition: text, projection: nil) else {
+    guard let text, let spec = isTicket ? part(pinned: text) : part(condition: text) else {
       return done(.success(nil))
     }
     SQLFilter.retryWhileBusy(on: executor) { [evaluator] reply in
       evaluator.findEqualities(in: spec, reply: reply)
     } done: { (result: Result<FilterEqualities, SQLError>) in
-      done(result.map { RowCondition(text, isTicket ? $0.inBothTypes : $0) })
+      done(result.map { RowCondition(text, $0, isTicket: isTicket) })
     }
   }
 
@@ -153,8 +158,7 @@ package final class RowFilter {
         permitted.append(index)
       }
     }
-    guard !undecided.isEmpty,
-      let spec = FilterSpec(pinned: sql.spec.pinned, condition: nil, projection: nil)
+    guard !undecided.isEmpty, let spec = part(pinned: sql.spec.pinned)
     else { return select(permitted, of: rows, observesFields: observesFields, done: done) }
     run(spec, over: undecided[...], of: rows) { result, indices in
       permitted += result.matches.map { indices[$0.offset.distance(from: .zero)] }
@@ -176,7 +180,7 @@ package final class RowFilter {
       if !verdicts.contains(nil) { text = nil }
     }
     var outcome = Outcome(values: Array(repeating: nil, count: rows.count))
-    guard let spec = FilterSpec(condition: text, projection: sql.spec.projection) else {
+    guard let spec = part(condition: text, projection: sql.spec.projection) else {
       for index in candidates { outcome.values[index] = rows[index].value }
       return done(.success(outcome))
     }

@@ -5,8 +5,12 @@ import SQLErasure
 import Wire
 
 /// A group stores its number of rows, and for each slot a value or an `ExactTotal`. A slot that chooses a value, or is
-/// `DISTINCT`, also stores each of its *members* with a count. The chosen value is that of the first member.
+/// `DISTINCT`, also stores each of its *members* with a count. The chosen value is that of the first member. A
+/// list has no stored value, and is read from its members.
 final class GroupDeltas: DeltaSink {
+  /// Each change of a group reads all of its lists.
+  private static let listBytesMax = 16 << 20
+
   private final class Group {
     var rowCount: Int64 = 0
     /// One for each slot. `values` has the terms and the chosen values.
@@ -29,6 +33,7 @@ final class GroupDeltas: DeltaSink {
   private let plan: AggregatePlan
   private let slots: [AggregatePlan.Slot]
   private let isGroupedByKey: Bool
+  private let hasMembers: Bool
   /// The columns that order joined rows by the appends of their records.
   private let positionColumns: Range<Int>
   private let statement: ContinuousStatement
@@ -45,6 +50,7 @@ final class GroupDeltas: DeltaSink {
   ) {
     (self.plan, slots, self.statement, self.state) = (plan, plan.slots, statement, state)
     isGroupedByKey = plan.isGroupedByKey
+    hasMembers = slots[plan.termCount...].contains { $0.function.choosesValue || $0.isDistinct }
     let needsPosition = slots[plan.termCount...].contains {
       $0.function.choosesValue && ![.min, .max].contains($0.function)
     }
@@ -149,8 +155,8 @@ final class GroupDeltas: DeltaSink {
     for (key, group) in Array(groups).sortedByKey(\.key) {
       let saved = try store.load(key.rawBytes)
       saved?.withAccumulators { include(stored: $0, in: group) }
-      if !group.members.isEmpty {
-        var prefix = ByteBuffer()
+      var prefix = ByteBuffer()
+      if hasMembers {
         store.writeDistinctPrefix(of: key.rawBytes, into: &prefix)
         try saveMembers(of: group, prefix: prefix)
       }
@@ -159,7 +165,7 @@ final class GroupDeltas: DeltaSink {
         if let saved { try store.remove(key.rawBytes, saved: saved, output: output) }
         continue
       }
-      let row = try row(of: group, key: key, output: output)
+      let row = try row(of: group, key: key, prefix: prefix, output: output)
       defer { withExtendedLifetime(row) {} }
       scratch.clear()
       scratch.writeSigned(group.rowCount)
@@ -201,6 +207,7 @@ final class GroupDeltas: DeltaSink {
       value.write(into: &scratch)
       if count > 0 { try state.put(key, scratch) } else { try state.delete(key) }
       guard (before > 0) != (count > 0) else { continue }
+      if slots[slot].listCall != nil { continue }
       if slots[slot].function.choosesValue {
         choosing.insert(slot)
       } else {
@@ -215,13 +222,35 @@ final class GroupDeltas: DeltaSink {
     }
   }
 
+  /// Returns a JSON array that has each member as often as it occurs.
+  private func list(in prefix: ByteBuffer) throws(SQLError) -> OwnedValue {
+    var list = [UInt8(ascii: "[")]
+    let members = KeyRange(prefix: prefix)
+    defer { withExtendedLifetime(members) {} }
+    try state.scan(from: members.start.rawBytes, to: members.end.rawBytes) {
+      entry throws(SQLError) in
+      guard case (let count, .json(let item)) = Self.member(ByteBuffer(bytes: entry.value)) else {
+        return true
+      }
+      guard list.count + Int(count) * (item.count + 1) <= Self.listBytesMax else {
+        throw SQLError(
+          .failed,
+          "The values of a list or percentile exceed \(Self.listBytesMax >> 20) MiB in one group. "
+            + "Use smaller groups, or a view with `refresh`.")
+      }
+      for _ in 0..<count { list += list.count == 1 ? item : [UInt8(ascii: ",")] + item }
+      return true
+    }
+    return .json(list + [UInt8(ascii: "]")])
+  }
+
   private static func member(_ stored: ByteBuffer) -> (count: Int64, value: OwnedValue) {
     stored.decode { ($0.signed(), OwnedValue(from: &$0)) }
   }
 
   /// A group whose row cannot be computed has none until it changes again, and its last record is reported.
-  private func row(of group: Group, key: ByteBuffer, output: StepOutput) throws(SQLError)
-    -> ByteBuffer
+  private func row(of group: Group, key: ByteBuffer, prefix: ByteBuffer, output: StepOutput)
+    throws(SQLError) -> ByteBuffer
   {
     var (row, hasFailed) = (ByteBuffer(), false)
     do throws(SQLError) {
@@ -229,13 +258,18 @@ final class GroupDeltas: DeltaSink {
       for slot in slots.indices where !slots[slot].function.choosesValue {
         results[slot] = try group.totals[slot].result(slots[slot].function)
       }
+      for slot in slots.indices where slots[slot].listCall != nil {
+        results[slot] = try list(in: prefix.followed(by: ByteBuffer(integer: UInt16(slot))))
+      }
       try writer?.write(results, into: &row)
       try output.checkSize(key: key.rawBytes, value: row.rawBytes)
     } catch {
-      guard error.isCausedByRecord, var cause = group.cause else { throw error }
+      guard error.isCausedByRecord else { throw error }
       hasFailed = true
-      cause.message = "The record counts, but its group now has no row. \(error.message)"
-      output.result.rejected.append(cause)
+      if var cause = group.cause {
+        cause.message = "The record counts, but its group now has no row. \(error.message)"
+        output.result.rejected.append(cause)
+      }
       row.clear()
     }
     try failures?.mark(group: key.rawBytes, hasFailed: hasFailed)

@@ -63,7 +63,7 @@ final class TableView: ContinuousOperator {
     store = try GroupStore(for: statement, outline, in: state)
     let (join, condition): (JoinDeltas, String)
     if outline.aggregates, !outline.showsCurrentValues {
-      let plan = try AggregatePlan(outline, compiled: statement.compiled)
+      let plan = try AggregatePlan(outline, compiled: statement.compiled, hasLists: true)
       (join, condition, keyResults) = (
         try JoinDeltas(from: plan.from, of: outline), plan.condition, plan.keyResults
       )

@@ -30,6 +30,9 @@ struct AggregatePlan {
     var filter: String?
     /// The identity of a call's argument, if that is a single token.
     var argumentIdentity: [UInt8]?
+    /// Set for an aggregate that needs all of its rows. The slot is then a JSON array with the arguments of each row,
+    /// and this is the aggregate over its elements.
+    var listCall: String?
   }
 
   enum Result {
@@ -39,6 +42,8 @@ struct AggregatePlan {
   }
 
   static let slotsMax = 500
+  private static let listAggregates = StatementOutline.words(
+    "group_concat json_group_array median percentile percentile_at sorted_agg")
   static let groupTable = "\(SQLText.marker)group"
 
   /// The terms come first.
@@ -63,6 +68,7 @@ struct AggregatePlan {
   /// The calls of the slots after the terms.
   private var calls: [ViewExpression] = []
   private let mergesPanes: Bool
+  private let hasLists: Bool
   private let scalesOfSums: [Int: Int]
 
   func inputSQL(selecting columns: [String]) -> String {
@@ -79,9 +85,12 @@ struct AggregatePlan {
 
   /// - Parameter mergesPanes: Whether the output statement reads the partial groups of a whole window. It then has
   ///   every result column, followed by whether each term is a boolean.
-  init(_ view: ViewOutline, compiled: CompiledStatement, mergesPanes: Bool = false) throws(SQLError)
-  {
-    self.mergesPanes = mergesPanes
+  /// - Parameter hasLists: Whether the evaluator supports `Slot.listCall`.
+  init(
+    _ view: ViewOutline, compiled: CompiledStatement, mergesPanes: Bool = false,
+    hasLists: Bool = false
+  ) throws(SQLError) {
+    (self.mergesPanes, self.hasLists) = (mergesPanes, hasLists)
     self.view = view
     scalesOfSums = compiled.scalesOfSums
     for item in view.results where view.tokens[item.upperBound - 1].syntax == "*" {
@@ -236,6 +245,11 @@ struct AggregatePlan {
       if let (slot, end) = try slot(startingAt: index, in: expression) {
         // The unary plus removes a column's affinity.
         let name = Self.columnName(ofSlot: slot)
+        if let call = slots[slot].listCall {
+          parts.append("(SELECT \(call) FROM json_each(\(name)))")
+          (lastSlot, index) = (nil, end)
+          continue
+        }
         let column = slots[slot].type == nil ? "(+\(name))" : name
         let (value, scale) = (
           mergesPanes && slot >= termCount ? merged(slot) : column, slots[slot].scale
@@ -293,15 +307,25 @@ struct AggregatePlan {
   ) throws(SQLError) {
     let token = call[call.startIndex].token
     let name = view.tokens[token].text.asciiLowercased
+    let isDistinct = arguments.first?.syntax == "distinct"
+    let list = arguments.dropFirst(isDistinct || arguments.first?.syntax == "all" ? 1 : 0)
+    if hasLists, Self.listAggregates.contains(name) {
+      let count = list.topLevel.count { list[$0].syntax == "," } + 1
+      let elements = (0..<count).map { "value->>\($0)" }.joined(separator: ", ")
+      var slot = Slot(function: .min, inputColumn: inputColumns.count)
+      slot.listCall = "\(name)(\(isDistinct ? "DISTINCT " : "")\(elements))"
+      let row = "json_array(\(list.sql))"
+      calls.append(call)
+      return try add(slot, inputs: [filter.map { Self.filtered(row, by: $0.sql) } ?? row], at: call)
+    }
     guard var function = Accumulator.Function(rawValue: name) else {
       let written = ["sorted_agg": "string_agg() or array_agg", "percentile_at": "percentile_cont"]
       throw view.error(
-        "A view cannot use \(written[name] ?? name)(), because its state would grow with every "
-          + "record. Use it in a query with a `window`. Views support count, sum, total, avg, "
-          + "min, max, first, last, min_by, max_by, stddev and variance.", at: token)
+        "A view cannot use \(written[name] ?? name)() here, because its state would grow with "
+          + "every record. Use it in a query with a `window`, or in a view over a table. Other "
+          + "views support count, sum, total, avg, min, max, first, last, min_by, max_by, stddev "
+          + "and variance.", at: token)
     }
-    let isDistinct = arguments.first?.syntax == "distinct"
-    let list = arguments.dropFirst(isDistinct || arguments.first?.syntax == "all" ? 1 : 0)
     var inputs = [list.isEmpty || list.sql == "*" ? "1" : list.sql]
     if let comma = list.topLevel.first(where: { list[$0].syntax == "," }) {
       inputs = [list[..<comma].sql, list[(comma + 1)...].sql]

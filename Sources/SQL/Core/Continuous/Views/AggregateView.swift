@@ -276,9 +276,16 @@ final class AggregateView: ContinuousOperator {
   }
 
   private func writeRows(bytesMax: Int, output: StepOutput) throws(SQLError) {
-    // A statement without GROUP BY has its row before any record arrives.
-    if plan.termCount == 0, case let group = try currentGroup(), group.saved == nil {
-      group.isChanged = true
+    // A statement without GROUP BY has its row before any record arrives, unless that divides by a count of 0.
+    if plan.termCount == 0, case let group = try currentGroup(), group.saved == nil,
+      !group.isChanged
+    {
+      do {
+        try writeRow(of: group, output: output)
+        group.isChanged = true
+      } catch {
+        guard error.isCausedByRecord else { throw error }
+      }
     }
     rows.clear()
     for group in groups where group.isChanged {

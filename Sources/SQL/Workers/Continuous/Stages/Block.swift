@@ -80,6 +80,14 @@ final class Block {
   var isPlain: Bool { terms == nil && limit == nil }
   var hasStar: Bool { columns.contains { $0.star != nil } }
 
+  /// Whether a `LEFT JOIN` can read the block's item directly. Only an unchanged column becomes NULL by itself if that
+  /// join finds no row.
+  func canBeOptional(with columns: [Column]) -> Bool {
+    items.count == 1 && !items[0].hasMovingBounds
+      && columns.allSatisfy { StageText.isColumn($0.sql) }
+      && !conditions.contains { $0.sql.contains(SelectScope.localSubqueryStart) }
+  }
+
   /// Whether the block reads one plain stream, record by record, so that it need not store it.
   var readsOneStream: Bool {
     let read = items.filter { $0.relation != nil && $0.relation?.input?.role != .latest }

@@ -121,7 +121,7 @@ extension SelectScope {
     let hasOtherPart = expression.contains { part in
       guard let query = part.query else { return part.kind == .column || part.isAggregate }
       hasSubquery = true
-      return part.kind != .subquery || !Self.isTotal(query) || query.selects[0].having != nil
+      return part.kind != .subquery || !query.isTotal || query.selects[0].having != nil
         || !readsStream(query) || outerParts(of: query).contains { $0.kind == .column }
     }
     return hasSubquery && !hasOtherPart

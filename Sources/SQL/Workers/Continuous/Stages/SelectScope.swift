@@ -19,7 +19,7 @@ final class SelectScope {
   private var rowBlock: Block
   var groups: Groups?
   /// The columns of each source.
-  private(set) var columns: [ObjectIdentifier: [Block.Column]] = [:]
+  var columns: [ObjectIdentifier: [Block.Column]] = [:]
   /// The text of the expressions that have been replaced, such as subqueries.
   var replacements: [ObjectIdentifier: String] = [:]
   /// The item whose `LEFT JOIN` condition is being planned.
@@ -35,13 +35,18 @@ final class SelectScope {
   func plan(order: [OrderTerm], ranksMax: Int64?) throws(SQLError) -> Block {
     let start = select.query.range.lowerBound
     guard select.rows.isEmpty else { throw planner.refusal("VALUES", at: start) }
-    guard !select.hasIrregularJoin else {
-      throw planner.refusal(
-        "a RIGHT or FULL join, or a join in parentheses,", at: select.sourcesEnd)
+    guard !select.hasNestedJoin else {
+      throw planner.refusal("a join in parentheses, unlike a subquery,", at: select.sourcesEnd)
     }
-    for source in select.sources { try add(source) }
-    for source in select.sources where !source.isOptional {
-      block.conditions += try joinConditions(of: source, areRequired: true)
+    // The inner joins before a RIGHT or FULL join must be complete when it is planned.
+    for run in select.sources.chunkedBeforeRightJoins {
+      for source in run {
+        try source.keepsAllRows
+          ? addKeepingAllRows(source) : add(source, isOptional: source.isOptional)
+      }
+      for source in run where !source.isOptional && !source.keepsAllRows {
+        block.conditions += try joinConditions(of: source, areRequired: true)
+      }
     }
     block.conditions += try conditions(select.condition, areRequired: true)
     let sorted = order.map { names.expression(ofTerm: $0.expression) }
@@ -84,7 +89,7 @@ final class SelectScope {
 
   // MARK: Sources
 
-  private func add(_ source: Source) throws(SQLError) {
+  func add(_ source: Source, isOptional: Bool) throws(SQLError) {
     let item: Block.Item
     if case .function(let arguments) = source.kind {
       item = try planner.newItem(nil)
@@ -99,23 +104,22 @@ final class SelectScope {
       let ranksMax = ranksMax(of: source)
       let inner = try planner.block(of: query, outer: outer, ranksMax: ranksMax)
       rename(inner, to: columnNames)
-      if try merge(inner, as: source) { return }
+      if try merge(inner, as: source, isOptional: isOptional) { return }
       let relation = planner.relation(of: [inner])
       if ranksMax == nil { planner.share(relation, as: query) }
       item = try planner.newItem(relation)
     }
     columns[ObjectIdentifier(source)] = planner.columns(of: item)
-    try append(item, as: source, conditions: [])
+    guard isOptional else { return block.items.append(item) }
+    try appendOptional(item, as: source, conditions: [])
   }
 
-  private func append(_ item: Block.Item, as source: Source, conditions: [Block.Condition])
+  private func appendOptional(_ item: Block.Item, as source: Source, conditions: [Block.Condition])
     throws(SQLError)
   {
-    if source.isOptional {
-      joining = item
-      item.outerConditions = try conditions + joinConditions(of: source, areRequired: false)
-      joining = nil
-    }
+    joining = item
+    item.outerConditions = try conditions + joinConditions(of: source, areRequired: false)
+    joining = nil
     block.items.append(item)
   }
 
@@ -134,16 +138,13 @@ final class SelectScope {
   }
 
   /// Returns false if the subquery needs a stage of its own.
-  private func merge(_ inner: Block, as source: Source) throws(SQLError) -> Bool {
-    // Only an unchanged column becomes NULL by itself if an outer join finds no row.
-    let canBeOptional =
-      inner.items.count == 1 && !inner.items[0].hasMovingBounds
-      && inner.columns.allSatisfy { StageText.isColumn($0.sql) }
-      && !inner.conditions.contains { $0.sql.contains(Self.localSubqueryStart) }
-    guard inner.isPlain, !source.isOptional || canBeOptional else { return false }
+  private func merge(_ inner: Block, as source: Source, isOptional: Bool) throws(SQLError) -> Bool {
+    guard inner.isPlain, !isOptional || inner.canBeOptional(with: inner.columns) else {
+      return false
+    }
     columns[ObjectIdentifier(source)] = inner.columns
-    if source.isOptional {
-      try append(inner.items[0], as: source, conditions: inner.conditions)
+    if isOptional {
+      try appendOptional(inner.items[0], as: source, conditions: inner.conditions)
     } else {
       block.items += inner.items
       block.conditions += inner.conditions
@@ -151,7 +152,7 @@ final class SelectScope {
     return true
   }
 
-  private func joinConditions(of source: Source, areRequired: Bool) throws(SQLError)
+  func joinConditions(of source: Source, areRequired: Bool) throws(SQLError)
     -> [Block.Condition]
   {
     var all = try conditions(source.condition, areRequired: areRequired)
@@ -159,9 +160,10 @@ final class SelectScope {
       planner.needsStages = true
       let name = SQLText.restoringNames(in: tokens[token].text)
       let left = select.sources.first { names.origin(ofColumn: tokens[token].text, in: $0) != nil }
-      let sides = [left ?? source, source].compactMap {
+      var sides = [left ?? source, source].compactMap {
         planner.column(named: name, in: columns[ObjectIdentifier($0)] ?? [])
       }
+      if let merged = mergedColumn(named: name, before: source) { sides[0] = merged }
       guard left !== source, sides.count == 2 else {
         throw planner.refusal("this USING", at: token)
       }
@@ -299,6 +301,8 @@ final class SelectScope {
       guard let value = result.expression else {
         guard groups == nil else { throw planner.refusal("* of a group", at: select.sourcesEnd) }
         for source in names.sources(ofStar: result, in: select) {
+          guard result.nameToken != nil || !source.keepsAllRows || source.joinColumnTokens.isEmpty
+          else { throw planner.refusal("* after this USING", at: source.range.lowerBound) }
           let joined = result.nameToken == nil ? source.joinColumnTokens.map(names.folded) : []
           for column in columns[ObjectIdentifier(source)] ?? []
           where column.role != .hidden && !joined.contains(column.name.asciiLowercased) {

@@ -51,6 +51,7 @@ extension SelectScope {
     let scope = sequence(first: self, next: \.outer).first { $0.select === source.select }
     if let scope, scope !== self { return try scope.sql(column) }
     let name = SQLText.restoringNames(in: tokens[column.token].text)
+    if groups == nil, !column.isQualified, let merged = mergedColumn(named: name) { return merged }
     guard groups == nil, let all = columns[ObjectIdentifier(source)],
       let text = planner.column(named: name, in: all)
     else {

@@ -30,6 +30,7 @@ final class StagePlanner {
   private let parameterNumbers: [Int: Int]
 
   var names: NameResolver { syntax.names }
+  var isExact: Bool { statement.definition.bound?.isExact == true }
 
   init(_ statement: ContinuousStatement) throws(SQLError) {
     guard let syntax = statement.compiled.parse() else {

@@ -57,22 +57,20 @@ extension SelectScope {
     expression.kind == .membership && tokens[expression.token - 1].syntax == "not"
   }
 
-  /// Whether the query aggregates all of its rows into one.
-  static func isTotal(_ query: Query) -> Bool {
-    let first = query.selects[0]
-    return query.selects.count == 1 && first.isAggregate && first.groupTerms.isEmpty
-      && !first.isDistinct
-  }
-
   private func scalar(_ query: Query, at token: Int) throws(SQLError) -> String {
-    let (first, isTotal) = (query.selects[0], Self.isTotal(query))
+    let (first, isTotal) = (query.selects[0], query.isTotal)
+    let countsRows = planner.isExact && query.canHaveSeveralRows
     let block = try planner.block(
-      of: query, outer: self, rowsMax: isTotal ? nil : 1, ignoresOrder: isTotal)
+      of: query, outer: self, rowsMax: isTotal || countsRows ? nil : 1, ignoresOrder: isTotal)
     guard !block.hasStar, block.columns.count(where: { $0.role == .result }) == 1 else {
       throw planner.refusal("a subquery with several values", at: token)
     }
     let (name, hasOneRow) = (block.columns[0].name, isTotal && first.having == nil)
-    let subquery = try decorrelate(block, at: token)
+    var subquery = try decorrelate(block, at: token)
+    if countsRows {
+      subquery.block = try planner.flat(block)
+      return try onlyValue(name, of: subquery)
+    }
     let item = try join(subquery, isOptional: !hasOneRow || subquery.isCorrelated)
     let value = planner.column(named: name, in: planner.columns(of: item)) ?? "NULL"
     guard isTotal, subquery.isCorrelated else { return value }
@@ -89,6 +87,20 @@ extension SelectScope {
     let fallback = try empty.sql(result)
     return fallback == "NULL"
       ? value : "CASE WHEN \(item.alias)._key IS NULL THEN \(fallback) ELSE \(value) END"
+  }
+
+  /// Returns a column of a plain block. Only an outer row that meets several of its rows raises an error.
+  private func onlyValue(_ name: String, of subquery: Subquery) throws(SQLError) -> String {
+    let (block, keys) = (subquery.block, subquery.keys.map(\.name))
+    var value = block.columns.first { $0.name == name } ?? block.columns[0]
+    let count = planner.newName("count")
+    value.sql = "first(\(value.sql))"
+    block.columns.removeAll { !keys.contains($0.name) }
+    block.terms = block.columns.map(\.sql)
+    block.columns += [value, .init(name: count, sql: "count(*)", role: .hidden)]
+    let columns = planner.columns(of: try join(subquery, isOptional: subquery.isCorrelated))
+    let arguments = [name, count].map { planner.column(named: $0, in: columns) ?? "NULL" }
+    return "only_row(\(arguments.joined(separator: ", ")))"
   }
 
   /// Returns the rows of `EXISTS` or `IN` as a plain block.

@@ -1,7 +1,6 @@
 // The types whose values a statement must compare or combine in their own way.
-import Wire
 
-enum SQLType: Equatable {
+package enum SQLType: Equatable, Sendable {
   /// The JSON value decides at run time.
   case unknown
   case boolean, integer, number, text, uuid, json
@@ -30,17 +29,16 @@ enum SQLType: Equatable {
     ]
     return Dictionary(
       uniqueKeysWithValues: groups.flatMap { type, names in
-        StatementOutline.words(names).map { ($0, type) }
+        names.split(separator: " ").map { (String($0), type) }
       })
   }()
-  private static let unorderedNames = StatementOutline.words(
-    """
-    bytea cidr daterange inet int4range int8range json jsonb numrange pg_lsn timetz tsrange \
-    tstzrange tsvector
-    """)
+  private static let unorderedNames: Set<String> = [
+    "bytea", "cidr", "daterange", "inet", "int4range", "int8range", "json", "jsonb", "numrange",
+    "pg_lsn", "timetz", "tsrange", "tstzrange", "tsvector",
+  ]
 
   /// - Parameter words: The lowercase tokens of a type's name.
-  init?(words: [String]) {
+  package init?(words: [String]) {
     guard let type = words.first.flatMap({ Self.byName[$0] }) else { return nil }
     switch type {
     case .timestamp where words.contains("with"): self = .timestamptz
@@ -50,7 +48,7 @@ enum SQLType: Equatable {
     }
   }
 
-  init(_ column: DeclaredColumn) {
+  package init(_ column: DeclaredColumn) {
     let name = column.type?.asciiLowercased ?? ""
     let words = name.split { $0 == " " || $0 == "(" }.map(String.init)
     if name.hasSuffix("[]") || Self.unorderedNames.contains(name) || name == "time with time zone" {
@@ -61,23 +59,44 @@ enum SQLType: Equatable {
     }
   }
 
-  /// What a view declares about a column of this type. Numbers and plain text need nothing.
-  var declaration: JSONValue? {
+  /// The name of a computed column's type, from which `init(_:)` recovers it.
+  package var name: String? {
     switch self {
-    case .enumeration(let labels): ["labels": .array(labels.map(JSONValue.string))]
-    case .unordered(let name): ["type": .string(name)]
-    case .paddedText: ["type": "char"]
-    case .boolean, .uuid, .date, .time, .timestamp, .timestamptz, .interval, .money:
-      ["type": .string("\(self)")]
-    default: nil
+    case .unordered(let name): name
+    case .paddedText: "char"
+    case .integer: "bigint"
+    case .number: "numeric"
+    case .unknown, .instant, .duration, .enumeration: nil
+    default: "\(self)"
     }
   }
 
-  var isTime: Bool { [.date, .timestamp, .timestamptz, .instant].contains(self) }
-  var isInterval: Bool { self == .interval || self == .duration }
+  /// The members of a JSON Schema by which destinations recognize the type.
+  package var jsonSchema: JSONObject {
+    func text(_ format: String, _ airbyteType: String) -> JSONObject {
+      [
+        "type": ["null", "string"], "format": .string(format), "airbyte_type": .string(airbyteType),
+      ]
+    }
+    return switch self {
+    case .boolean: ["type": ["null", "boolean"]]
+    case .integer: ["type": ["null", "integer"]]
+    case .number: ["type": ["null", "number"]]
+    case .date: ["type": ["null", "string"], "format": "date"]
+    case .time: text("time", "time_without_timezone")
+    case .timestamp: text("date-time", "timestamp_without_timezone")
+    case .timestamptz: text("date-time", "timestamp_with_timezone")
+    case .text, .uuid, .paddedText, .interval, .money, .enumeration: ["type": ["null", "string"]]
+    case .unknown, .json, .instant, .duration, .unordered: [:]
+    }
+  }
+
+  package var isNumeric: Bool { self == .integer || self == .number }
+  package var isTime: Bool { [.date, .timestamp, .timestamptz, .instant].contains(self) }
+  package var isInterval: Bool { self == .interval || self == .duration }
 
   /// Whether the order of the stored values is not that of the type.
-  var needsSortKey: Bool {
+  package var needsSortKey: Bool {
     switch self {
     case .enumeration, .unordered, .time, .interval, .money, .paddedText: true
     default: false

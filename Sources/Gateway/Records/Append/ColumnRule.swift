@@ -1,0 +1,57 @@
+// Rejects the records that do not fit the declared columns of their stream.
+import GatewayCore
+import Wire
+
+extension RecordRules {
+  /// Returns the key that the columns give the record, or nil if it keeps its own.
+  /// - Throws: `column_mismatch`, without the record's place in the request.
+  func admit(_ value: UnsafeRawBufferPointer, _ attributes: RecordAttributes) throws(Problem)
+    -> [UInt8]?
+  {
+    guard attributes.contentType == nil else { throw problem(.notObject) }
+    if attributes.key != nil, value[0] == UInt8(ascii: "n") { return nil }
+    do { try check(value) } catch { throw problem(error) }
+    guard hasKey else { return nil }
+    let key = key(of: value)
+    guard attributes.key?.elementsEqual(key) != false else {
+      throw Problem(
+        .columnMismatch,
+        "The key differs from the one that the stream's key columns give. Send the record without "
+          + "a key.")
+    }
+    return key
+  }
+
+  private func problem(_ mismatch: Mismatch) -> Problem {
+    func problem(_ detail: String, field: String, type: String?) -> Problem {
+      let expected: [(name: String, value: Problem.Fact)] =
+        type.map { [("expected", .text($0))] } ?? []
+      return Problem(.columnMismatch, detail, facts: [("field", .text(field))] + expected)
+    }
+    switch mismatch {
+    case .notObject:
+      return Problem(
+        .columnMismatch,
+        "The stream has columns, so a record must be a JSON object, or null with a key. To append "
+          + "the elements of an array, add split=true.")
+    case .unknownField(let name):
+      let hint = Spelling.nearest(to: name, among: columns.map(\.name)).map {
+        "Did you mean \"\($0)\"?"
+      }
+      let shown = String(name.prefix(100))
+      return problem(
+        "The stream has no column \"\(shown)\". "
+          + (hint ?? "Omit the field, or add it to the stream's columns."), field: shown, type: nil)
+    case .missing(let column):
+      return problem(
+        "The field \"\(column.name)\" is required, and must not be null.", field: column.name,
+        type: column.type)
+    case .wrongValue(let column, let type):
+      let labels = JSONValue.texts(Array(column.labels.prefix(20))).text()
+      return problem(
+        "The field \"\(column.name)\" has the type \(type.name), so it must be "
+          + "\(type == .enumeration ? "one of \(labels)" : type.expectation).", field: column.name,
+        type: column.type)
+    }
+  }
+}

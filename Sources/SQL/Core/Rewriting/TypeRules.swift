@@ -1,0 +1,75 @@
+// Raises an error where SQLite would compare text with a number, or pick one of several rows.
+import Wire
+
+extension StatementRewriter {
+  /// A ticket converts its values instead.
+  private func checksTypes(of operands: [Expression]) -> Bool {
+    connection.isExact && !connection.isTicket
+      && !operands.contains { kinds.converts(names.origin(of: $0)) || $0.kind == .row }
+  }
+
+  /// Makes it an error to order text and a number.
+  func requireSameType(of operands: [Expression]) {
+    guard checksTypes(of: operands) else { return }
+    let known = operands.first { kinds[$0].isNumeric || kinds[$0].isText }
+    guard let other = known ?? operands.last, known != nil || isRepeatable(other) else { return }
+    let sample = known.map { kinds[$0].isNumeric ? "0" : "''" } ?? edits.render(other.range)
+    // A call would keep a join from using an index on the field.
+    for operand in operands
+    where kinds[operand] == .unknown && operand !== other
+      && (isConstant(other) || !joinsSources([operand, other]))
+    {
+      wrap(operand, in: RewriteFunctions.sameType, sample, label(operand).sqlLiteral)
+    }
+  }
+
+  /// Makes it an error that two values differ only in their types, as 5 and '5' do. Other values are unequal under any
+  /// conversion. The comparison itself stays as it is, so that it can use an index.
+  func rejectAmbiguity(of subject: Expression, _ others: [Expression], in comparison: Expression) {
+    guard kinds[subject] == .unknown, checksTypes(of: [subject] + others),
+      ([subject] + others).allSatisfy(isRepeatable),
+      others.allSatisfy(isConstant) || !joinsSources([subject] + others)
+    else { return }
+    let value = edits.render(subject.range)
+    let number = RewriteFunctions.spelledNumber
+    let numbers = others.filter { !kinds[$0].isText }.map { edits.render($0.range) }
+    let texts = others.filter { other in
+      guard other.kind == .literal else { return !kinds[other].isNumeric }
+      return kinds[other].isText
+        && Array(tokens[other.token].text.utf8).withUnsafeBytes(RewriteFunctions.number) != nil
+    }.map { "\(number)(\(edits.render($0.range)))" }
+    let cases = [("\(number)(\(value))", numbers, "0"), ("+(\(value))", texts, "''")]
+    let checks = cases.filter { !$0.1.isEmpty }.map { left, list, sample in
+      "WHEN \(left) IN (\(list.joined(separator: ", "))) THEN "
+        + "\(RewriteFunctions.sameType)(\(value), \(sample), \(label(subject).sqlLiteral))"
+    }
+    // Nested comparisons would make the text grow exponentially.
+    guard !checks.isEmpty, value.utf8.count < 4096 else { return }
+    edits.wrap(comparison.range, "(CASE \(checks.joined(separator: " ")) ELSE 1 END AND", ")")
+  }
+
+  /// Makes it an error that a scalar subquery has several rows, unless it sorts or limits them.
+  func requireOneRow(of query: Query) {
+    guard connection.isExact, query.canHaveSeveralRows, query.selects[0].results.count == 1,
+      query.selects[0].results[0].expression != nil
+    else { return }
+    let rows = FunctionCatalog.internalName("rows")
+    edits.wrap(
+      query.range, "WITH \(rows)(value) AS (",
+      ") SELECT only_row(first(value), count(*)) FROM \(rows)")
+  }
+}
+
+extension Query {
+  /// Whether it aggregates all of its rows into one.
+  package var isTotal: Bool {
+    selects.count == 1 && selects[0].isAggregate && selects[0].groupTerms.isEmpty
+      && !selects[0].isDistinct
+  }
+
+  /// Whether, as a scalar subquery, it can have rows among which nothing chooses.
+  package var canHaveSeveralRows: Bool {
+    !isTotal && order.isEmpty && limits.isEmpty
+      && (selects.count > 1 || !selects[0].sources.isEmpty)
+  }
+}
