@@ -197,7 +197,7 @@ package final class Queries: Sendable {
     guard var status = placement.status(of: query) else { return nil }
     let tails = query.spec.inputs.map { engine.stream(of: $0.stream)?.shards.map(\.tail) ?? [] }
     status.lag = status.position?.lag(behind: tails)
-    if query.currentInputs.contains(where: { engine.stream(of: $0.stream)?.spec.columns != nil }),
+    if query.currentInputs.contains(where: { engine.stream(of: $0.stream)?.columns != nil }),
       let settings = StoredSettings(of: query)
     {
       status.changedColumns = ChangedColumn.all(

@@ -18,6 +18,8 @@ package struct DeclaredColumn: Sendable, Hashable {
   package var labels: [String] = []
   /// Whether the column is part of the key that identifies the input's rows.
   package var isKey = false
+  /// Whether equal times can have different texts, as in the records that users append.
+  package var hasManySpellings = false
 
   package init(name: String, scale: Int? = nil, ignoresCase: Bool = false, type: String? = nil) {
     (self.name, self.scale, self.ignoresCase, self.type) = (name, scale, ignoresCase, type)
@@ -33,6 +35,7 @@ package struct DeclaredColumn: Sendable, Hashable {
       type: details?["base_type"]?.asString ?? details?["type"]?.asString)
     labels = details?["labels"]?.asArray?.compactMap(\.asString) ?? []
     isKey = details?["key"] == true
+    hasManySpellings = details?["any_spelling"] == true
   }
 
   /// The member `millrace` of the column's JSON Schema.
@@ -46,6 +49,7 @@ package struct DeclaredColumn: Sendable, Hashable {
     if ignoresCase { details["ignores_case"] = true }
     if !labels.isEmpty { details["labels"] = .array(labels.map(JSONValue.string)) }
     if isKey { details["key"] = true }
+    if hasManySpellings { details["any_spelling"] = true }
     return details
   }
 }

@@ -88,20 +88,23 @@ def test_habits_from_other_dialects_cause_a_warning(server, people):
     for sql, warning in [
         ("SELECT tags || items FROM P", "json_patch"),
         ("SELECT 1 FROM P WHERE (ref, id) IN (VALUES (1, 1))", "ref contains text"),
-        ("SELECT 1 FROM P a JOIN P b ON a.ref = b.id", "ref contains text"),
-        ("WITH c AS (SELECT _value->>'ref' AS r FROM P) SELECT 1 FROM c, P WHERE r = id", "contains text"),
         ("SELECT array_contains(items, 'a', 'sk') FROM P", "'sk'"),
-        ("SELECT count(*) OVER (ORDER BY ref RANGE 7 PRECEDING) FROM P", "RANGE"),
         ("SELECT name->>'givne' FROM P", "Did you mean given?"),
         ("SELECT value->>'sk' FROM P, json_each(items)", "'sk'"),
         ("SELECT 1 FROM P, json_each(_value, '$.tagz')", "Did you mean tags?"),
         ("SELECT json_type(name, '$.givne') FROM P", "Did you mean given?"),
-        ("SELECT id FROM P EXCEPT SELECT ref FROM P", "ref contains text"),
-        ("SELECT 1 FROM P JOIN (SELECT ref AS id FROM P) USING (id)", "ref contains text"),
         ("SELECT 1 FROM P WHERE CAST(id AS TEXT) = oid", "oid contains numbers"),
         ("SELECT name || '{}' FROM P", "json_patch"),
     ]:
         assert warning in " ".join(run(server, people(sql))["warnings"]), sql
+    for sql, message in [
+        ("SELECT 1 FROM P a JOIN P b ON a.ref = b.id", "ref contains text"),
+        ("WITH c AS (SELECT _value->>'ref' AS r FROM P) SELECT 1 FROM c, P WHERE r = id", "contains text"),
+        ("SELECT count(*) OVER (ORDER BY ref RANGE 7 PRECEDING) FROM P", "RANGE"),
+        ("SELECT id FROM P EXCEPT SELECT ref FROM P", "ref contains text"),
+        ("SELECT 1 FROM P JOIN (SELECT ref AS id FROM P) USING (id)", "ref contains text"),
+    ]:
+        assert message in error(server, people(sql)), sql
 
 
 def test_a_field_can_have_another_type_in_each_stream(server, name, people):

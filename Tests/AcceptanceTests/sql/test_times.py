@@ -152,8 +152,7 @@ def test_one_instant_is_equal_in_every_spelling(server, stream):
         assert server.request("POST", "/v1/sql", body).json["rows"] == [[1]], parameter
     later = "2026-03-05T08:00:00Z"
     assert rows(server, f"SELECT at FROM {table} UNION SELECT '{later}' ORDER BY at DESC LIMIT 1") == [[later]]
-    joined = run(server, f"SELECT 1 FROM {table} a JOIN {table} b ON a.at = b.utc")
-    assert "spell times differently" in " ".join(joined["warnings"])
+    assert "spell times differently" in error(server, f"SELECT 1 FROM {table} a JOIN {table} b ON a.at = b.utc")
     assert "seconds" in error(server, f"SELECT millis > unixepoch('2030-01-01') - 60 FROM {table}")
 
 

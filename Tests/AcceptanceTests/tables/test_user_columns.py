@@ -301,6 +301,8 @@ def test_a_misspelled_column_is_rejected(server, orders):
         ("POST", "sql", {"sql": f"SELECT unts FROM {orders}"}),
         ("POST", "sql", {"sql": f"SELECT id FROM {orders} o WHERE o.unts > 1"}),
         ("POST", "sql", {"sql": f"SELECT unts FROM {orders}_view"}),
+        ("POST", "sql", {"sql": f"SELECT 1 FROM {orders} a JOIN {orders} b USING (unts)"}),
+        ("POST", "sql", {"sql": f"SELECT count(*) FROM {orders}", "window": {"gap": "1h", "by": "unts"}}),
         ("GET", f"streams/{orders}/records?where=unts%3E1", None),
         ("GET", f"streams/{orders}/records?select=unts", None),
         ("GET", f"views/{orders}_view/rows?where=unts%3E1", None),
@@ -347,6 +349,47 @@ def test_statements_and_filters_order_enums_and_divide_by_type(server, orders):
         assert [record["value"]["id"] for record in server.read(orders, where=where).json["records"]] == ids, where
         subscribe(server, f"{orders}_{number}", orders, start="earliest", where=where)
         assert sorted(one["record"]["value"]["id"] for one in take(server, f"{orders}_{number}", len(ids))) == ids
+
+
+def test_equal_times_join_and_group_in_any_spelling(server, name):
+    server.create(name, {"columns": {"at": "timestamptz"}})
+    spellings = ["2026-02-01T04:30:00Z", "2026-01-31T23:30:00-05:00", "2026-02-01T04:30:00.000Z"]
+    append(server, name, [{"at": at} for at in spellings])
+    for number, (statement, expected) in enumerate([
+        (f"SELECT at, count(*) AS n FROM {name} GROUP BY at", [[spellings[2], 3]]),
+        (f"SELECT DISTINCT * FROM {name}", [[spellings[2]]]),
+        (f"SELECT count(*) AS n FROM (SELECT * FROM {name}) a JOIN {name} b ON a.at = b.at", [[9]]),
+    ]):
+        assert sql(server, statement) == expected, statement
+        create(server, "views", f"{name}_{number}", statement)
+        assert [list(row.values()) for row in rows(server, f"{name}_{number}").values()] == expected, statement
+
+
+def test_keys_that_no_row_can_have_are_rejected(server, name):
+    server.create(name, {"table": True, "columns": {"region": {"type": "text", "key": True},
+                                                    "id": {"type": "integer", "key": True}}})
+    append(server, name, [{"region": "eu", "id": 7}])
+
+    def delete(key):
+        return server.append(name, "null", {"Content-Type": "application/json", "Record-Key": key}, raw=True)
+
+    assert [delete(key).status for key in ('["eu", 7]', '[7,"eu"]', "7", '["eu",null]')] == [400] * 4
+    assert patch(server, name, {"id": "text"}).status == 400
+    assert (delete('["eu",7]').status, rows(server, name)) == (200, {})
+
+
+def test_a_csv_file_gets_the_declared_types(server, name, tmp_path):
+    server.create(name, {"columns": {"zip": "text", "price": "numeric"}})
+    (tmp_path / "good.csv").write_text("zip,price\n12345,1.5\n")
+    Cli(tmp_path, server).run("append", name, "good.csv")
+    assert [record["value"] for record in server.read_all(name)] == [{"zip": "12345", "price": 1.5}]
+
+
+def test_a_ratio_counts_the_records_that_arrive_while_its_divisor_is_zero(server, stream):
+    create(server, "views", f"{stream}.ratio", f'SELECT count(*) / count(v) AS ratio FROM "{stream}"')
+    for value, expected in [(None, {}), (None, {}), (9, {"[]": {"ratio": 3}})]:
+        append(server, stream, [{"v": value}])
+        assert rows(server, f"{stream}.ratio") == expected
 
 
 def test_the_proposed_columns_accept_the_stored_records(server, stream, tmp_path):

@@ -152,9 +152,13 @@ struct AppendCommand: ClientCommand {
     let paths = files.isEmpty && value.isEmpty ? ["-"] : files
     let sizes = try paths.map { path throws(CommandError) in try Self.regularFileSize(path) }
     let inputs = paths.map(Input.file) + value.map(Input.argument)
+    let client = dryRun ? nil : Client(try serverOptions.server())
+    let document = try client.flatMap(findStream)
+    var tableOptions = table.options
+    tableOptions.declare(document?["columns"]?.asObject ?? [:])
     let options = InputOptions(
       format: inputFormat, encoding: encoding.flatMap(TextEncoding.init(name:)), isBinary: binary,
-      table: table.options)
+      table: tableOptions)
     let encoder = BatchEncoder(
       keyField: key.map(Self.pointer), key: recordKey, headers: recordHeaders,
       binaryType: binary ? contentType ?? "application/octet-stream" : nil)
@@ -167,10 +171,9 @@ struct AppendCommand: ClientCommand {
       Messages.notice("reading records from the terminal; press Ctrl-D to finish")
     }
     let source = InputSource(inputs, options, encoder, warnings)
-    if dryRun { return try DryRun(source: source).run() }
+    guard let client else { return try DryRun(source: source).run() }
 
-    let client = Client(try serverOptions.server())
-    let found = try findStream(client)
+    let found = document.map { $0["incarnation"]?.asString ?? "" }
     let incarnation = found ?? ""
     let resumeFile =
       isResumable
@@ -230,19 +233,19 @@ struct AppendCommand: ClientCommand {
     return status.st_mode & S_IFMT == S_IFREG ? Int(status.st_size) : nil
   }
 
-  /// Returns the stream's incarnation, after creating the stream if `--create` allows it. Returns nil if the first
+  /// Returns the stream, after creating it if `--create` allows it. Returns nil if the first
   /// append must create it, because the scope `streams:create` allows no other way.
-  private func findStream(_ client: Client) throws(CommandError) -> String? {
+  private func findStream(_ client: Client) throws(CommandError) -> JSONValue? {
     let path = ClientRequest.path("streams", stream)
     do throws(CommandError) {
-      return try client.json(ClientRequest("GET", path))["incarnation"]?.asString ?? ""
+      return try client.json(ClientRequest("GET", path))
     } catch {
       guard create, error.problem?.code == "stream_not_found" else { throw error }
       var fields = JSONObject()
       expiry.add(to: &fields)
       do throws(CommandError) {
         let request = ClientRequest("PUT", path, json: .object(fields))
-        return try client.json(request)["incarnation"]?.asString ?? ""
+        return try client.json(request)
       } catch {
         guard error.problem?.code == "forbidden" else { throw error }
         return nil

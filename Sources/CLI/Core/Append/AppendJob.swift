@@ -235,6 +235,12 @@ package final class AppendJob {
       if field == "content_type" { return "--content-type: \(reason)" }
       if field == "key" { reason = "the key is invalid: \(reason)" }
     }
+    // The server counts the lines of the request.
+    if let line = error.problem?.document["line"]?.asInteger,
+      let rest = reason.removing(prefix: "Line \(line): ")
+    {
+      reason = "record \(line) of these lines: \(rest)"
+    }
     let first = min(batch.start.input, source.inputs.count - 1)
     let last = max(first, batch.end.input - (batch.end.offset == 0 ? 1 : 0))
     let (firstName, lastName) = (source.inputs[first].name, source.inputs[last].name)

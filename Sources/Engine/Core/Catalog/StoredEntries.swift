@@ -162,7 +162,12 @@ extension StreamFields {
     different.compare(retentionBytes, with: spec.retention.bytes, "retention.bytes")
     different.compare(limits, with: spec.limits)
     different.compare(tierLocal, with: spec.tier?.local, "tier.local")
-    different.compare(columns, with: spec.columns?.properties, "columns")
+    if columns != .absent, case let wanted = self.spec.columns,
+      wanted?.properties != spec.columns?.properties
+        || wanted?.declared.filter(\.isKey) != spec.columns?.declared.filter(\.isKey)
+    {
+      different.names.append("columns")
+    }
     lifecycle.compare(with: spec.lifecycle, &different)
     if case .set(let wanted) = labels, wanted.compactMapValues({ $0 }) != spec.labels {
       different.names.append("labels")

@@ -92,6 +92,24 @@ package final class RecordRules: Sendable {
     return [UInt8(ascii: "[")] + Array(values.joined(separator: ",".utf8)) + [UInt8(ascii: "]")]
   }
 
+  /// Whether some record can have this key.
+  package func isPossible(key: UnsafeRawBufferPointer) -> Bool {
+    let types = columns.indices.filter { columns[$0].isKey }.map { rules[$0].type }
+    guard types.count > 1 else {
+      guard let type = types.first else { return true }
+      let text = JSONValue.string(String(decoding: key, as: UTF8.self)).text()
+      return Array(text.utf8).withUnsafeBytes(type.accepts)
+        || (try? JSONScanner.value(key))?.count == key.count && type.accepts(key)
+    }
+    guard let values = (try? JSONValue.parse(String(decoding: key, as: UTF8.self)))?.asArray else {
+      return false
+    }
+    return values.count == types.count && JSONValue.array(values).text().utf8.elementsEqual(key)
+      && zip(types, values).allSatisfy {
+        !$1.isNull && Array($1.text().utf8).withUnsafeBytes($0.accepts)
+      }
+  }
+
   @inline(__always)
   private func hasName(_ name: UnsafeRawBufferPointer, at index: Int) -> Bool {
     let range = rules[index].name

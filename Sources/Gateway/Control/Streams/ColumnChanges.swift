@@ -3,7 +3,11 @@ import IO
 import Wire
 
 enum ColumnChanges {
-  static func checkContentType(of spec: StreamSpec) throws(Problem) {
+  static func check(new spec: StreamSpec, _ engine: Engine) throws(Problem) {
+    guard spec.columns == nil || engine.storeFormat == StoreFormat.latest else {
+      throw JSONFields.badValue(
+        "/columns", "nodes of the previous release cannot check columns. Finish the upgrade first.")
+    }
     guard spec.columns != nil, let type = spec.lifecycle.contentType, type != "application/json"
     else { return }
     throw JSONFields.badValue(
@@ -16,7 +20,7 @@ enum ColumnChanges {
     var spec = stream.spec
     fields.patch(&spec)
     guard spec.columns != stream.spec.columns else { return }
-    try checkContentType(of: spec)
+    try check(new: spec, request.engine)
     let catalog = request.engine.catalog
     let _: CatalogError? = await request.wait {
       request.engine.refreshCatalog(on: request.executor, then: $0)
@@ -31,7 +35,9 @@ enum ColumnChanges {
     }
     let (old, new) = (stream.spec.columns?.declared ?? [], spec.columns?.declared ?? [])
     let changed = old.filter { column in
-      !new.contains { ($0.name, $0.type, $0.labels) == (column.name, column.type, column.labels) }
+      !new.contains {
+        $0.name == column.name && SQLType($0) == SQLType(column) && $0.scale == column.scale
+      }
     }
     for reader in catalog.readers(of: stream) {
       guard let column = firstColumn(of: changed.map(\.name), usedBy: reader) else { continue }
@@ -42,7 +48,7 @@ enum ColumnChanges {
           + "\(reader.phrase(visibleTo: request)) uses it. Change or delete that \(kind) first.",
         facts: [("field", .text(column))])
     }
-    let keys = [old, new].map { $0.filter(\.isKey).map(\.name) }
+    let keys = [old, new].map { $0.filter(\.isKey).flatMap { [$0.name, SQLType($0).name] } }
     guard !keys[0].isEmpty, !keys[1].isEmpty, keys[0] != keys[1] else { return }
     try await request.refreshShards(stream.shards)
     guard stream.shards.contains(where: { $0.tail > .zero }) else { return }

@@ -20,7 +20,7 @@ enum StreamHandlers {
       return fields
     }
     try TierHandler.checkBucket(for: fields, request.engine)
-    try ColumnChanges.checkContentType(of: fields.spec)
+    try ColumnChanges.check(new: fields.spec, request.engine)
     fields.createdBy = request.access.holder
     try request.holdStream(name)
     let outcome = try await request.change(.stream) {

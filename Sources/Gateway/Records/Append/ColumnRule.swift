@@ -9,7 +9,16 @@ extension RecordRules {
     -> [UInt8]?
   {
     guard attributes.contentType == nil else { throw problem(.notObject) }
-    if attributes.key != nil, value[0] == UInt8(ascii: "n") { return nil }
+    if let key = attributes.key, value[0] == UInt8(ascii: "n") {
+      guard isPossible(key: key) else {
+        let names = columns.filter(\.isKey).map(\.name).joined(separator: ", ")
+        throw Problem(
+          .columnMismatch,
+          "No row can have this key, so null would delete nothing. A key has the value of \(names), "
+            + "and several values form a JSON array without spaces.")
+      }
+      return nil
+    }
     do { try check(value) } catch { throw problem(error) }
     guard hasKey else { return nil }
     let key = key(of: value)
@@ -32,8 +41,8 @@ extension RecordRules {
     case .notObject:
       return Problem(
         .columnMismatch,
-        "The stream has columns, so a record must be a JSON object, or null with a key. To append "
-          + "the elements of an array, add split=true.")
+        "The stream has columns, so a record must be a JSON object, or null with a key. An array "
+          + "of objects needs split=true.")
     case .unknownField(let name):
       let hint = Spelling.nearest(to: name, among: columns.map(\.name)).map {
         "Did you mean \"\($0)\"?"

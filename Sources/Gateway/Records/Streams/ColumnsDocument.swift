@@ -63,6 +63,7 @@ enum ColumnsDocument {
     var column = DeclaredColumn(name: name, scale: type.scale, type: type.name)
     column.labels = fields["values"]?.asTexts ?? []
     column.isKey = try fields.flag("key") ?? false
+    column.hasManySpellings = type == .timestamp || type == .timestamptz
     guard type == .enumeration ? !column.labels.isEmpty : fields["values"] == nil,
       Set(column.labels).count == column.labels.count
     else {
@@ -71,7 +72,7 @@ enum ColumnsDocument {
     }
     guard
       !column.isKey
-        || ![.json, .timestamp, .timestamptz].contains(type) && SQLType(column) != .number
+        || type != .json && !column.hasManySpellings && SQLType(column) != .number
     else {
       throw JSONFields.badValue(
         pointer, "a key cannot have the type \(type.name), because its values have many spellings.")

@@ -59,15 +59,15 @@ extension TableAccess {
 }
 
 extension Queries {
-  /// Lets the views that were created before a table's first snapshot learn which columns it has, and which of them
-  /// are decimal.
+  /// Lets the views that were created before a table's first snapshot learn which columns it has, and their types.
   fileprivate func resetEmptyViews(
     of table: Stream, on executor: any Executor, then: @escaping @Sendable () -> Void
   ) {
-    let hasDecimals = table.spec.columns?.declared.contains { $0.scale != nil } == true
+    let hasTypes =
+      table.spec.columns?.declared.contains { $0.scale != nil || $0.type != nil } == true
     let views = engine.queries(using: table).filter { view in
       let fields = StoredSettings(of: view)?.current.definition.inputFields ?? []
-      return view.kind == .view && (hasDecimals || fields.contains { $0.isPresent == nil })
+      return view.kind == .view && (hasTypes || fields.contains { $0.isPresent == nil })
         && view.spec.inputs.allSatisfy { input in
           (input.isTable || view.hasStagesOrRefresh)
             && engine.stream(of: input.stream)?.shards.allSatisfy { $0.tail == .zero } == true

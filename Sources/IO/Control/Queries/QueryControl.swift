@@ -80,6 +80,9 @@ extension Queries {
         settings.unbound, on: executor,
         reply: { [self] result in
           switch result {
+          case .failure(let error) where error.kind == .invalid:
+            let advice = " Change the statement first, which for a view needs rebuild=true."
+            reply(.failure(.invalid(field: "sql", reason: error.message + advice)))
           case .failure(let error): reply(.failure(.failed(error.message, applied: .no)))
           case .success((let settings, let plan)):
             if let error = misusedView(in: plan) { return reply(.failure(error)) }

@@ -92,7 +92,8 @@ package struct ChangedColumn: Sendable, Equatable {
     case .removed:
       QueryFailure(
         message: message
-          + " Change the statement and use :reset, or restore the column and use :resume.",
+          + " Change the statement with rebuild=true and then use :reset, or restore the column "
+          + "and use :resume.",
         remedy: .replace)
     case .retyped:
       QueryFailure(message: message + " Use :reset to start over with that type.", remedy: .reset)
@@ -107,7 +108,7 @@ package struct ChangedColumn: Sendable, Equatable {
     _ engine: Engine
   ) -> [ChangedColumn] {
     zip(inputs, query.currentInputs).flatMap { input, bound -> [ChangedColumn] in
-      guard let columns = engine.stream(of: bound.stream)?.spec.columns else { return [] }
+      guard let columns = engine.stream(of: bound.stream)?.columns else { return [] }
       let frozen = definition.declaredTables.first { $0.name == input.table }?.columns ?? []
       let widened = columns.declared.filter { column in
         let scale = frozen.first { $0.name == column.name }?.scale
@@ -117,7 +118,8 @@ package struct ChangedColumn: Sendable, Equatable {
         guard let earlier = frozen.first(where: { $0.name == column.name && $0.type != nil })
         else { return false }
         let (old, new) = (SQLType(earlier), SQLType(DeclaredColumn(name: "", type: column.type)))
-        return old != new && !(old.isNumeric && new.isNumeric)
+        return old != new && (new != .unknown || !column.labels.isEmpty)
+          && !(old.isNumeric && new.isNumeric)
       }
       let changes: [(String, Change)] =
         columns.former.map { ($0, .removed) } + retyped.map { ($0.name, .retyped) }

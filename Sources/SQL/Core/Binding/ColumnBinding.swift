@@ -4,14 +4,46 @@ import Wire
 extension Binder {
   func bind(column: Expression) throws(SQLError) -> Fragment? {
     try checkExists(column)
+    var name = source(column.range)
     // In `WHERE`, `ON` and `GROUP BY`, a declared column takes precedence over a result column of the same name.
-    guard !column.isQualified, [.condition, .from, .groupBy].contains(column.clause),
+    if !column.isQualified, [.condition, .from, .groupBy].contains(column.clause),
       names.result(named: column.name, in: column.select) != nil,
       let item = names.source(of: column), let qualifier = qualifier(of: item),
       types.table(of: item)?.columns.contains(where: { $0.name == tokens[column.token].text })
         == true
-    else { return nil }
-    return "\(qualifier).\(source(column.range))"
+    {
+      name = "\(qualifier).\(name)"
+    }
+    let namesResult =
+      column.clause == .orderBy
+      && (column.select.query.selects.count > 1 || names.expression(ofTerm: column) !== column)
+    return namesResult ? name : normalized(name, of: types.column(of: column))
+  }
+
+  /// Gives equal times the same text, by which joins and groups compare them.
+  private func normalized(_ value: Fragment, of column: DeclaredColumn?) -> Fragment {
+    guard let column, column.hasManySpellings, let type = column.type else { return value }
+    return "cast_time(\(value), \(type.sqlLiteral))"
+  }
+
+  /// Rejects a column of `USING` that one side lacks, or whose text does not identify its value.
+  func checkJoinColumns(of select: Select) throws(SQLError) {
+    for (index, item) in select.sources.enumerated() {
+      for token in item.joinColumnTokens {
+        let (name, sides) = (tokens[token].text, [select.sources[..<index], [item]])
+        let isMissing = sides.contains { side in
+          side.allSatisfy { types.columnNames(of: $0)?.contains(name) == false }
+        }
+        guard !isMissing || TableColumns.Metadata.named(name) != nil else {
+          throw text.error("The column \(name) does not exist on both sides of USING.", at: token)
+        }
+        let origins = sides.joined().compactMap { names.origin(ofColumn: name, in: $0) }
+        guard origins.contains(where: { types.column(at: $0)?.hasManySpellings == true }) else {
+          continue
+        }
+        throw text.error("Compare the times in \(name) with ON instead of USING.", at: token)
+      }
+    }
   }
 
   /// Rejects a name that only inputs with complete columns could have, and that they do not have.
@@ -73,7 +105,10 @@ extension Binder {
   }
 
   func reference(to column: (name: String, of: Source?)) -> Fragment {
-    "\(column.of.flatMap(qualifier).map { $0 + "." } ?? "")\(column.name.sqlQuoted)"
+    let origin = column.of.flatMap { names.origin(ofColumn: column.name, in: $0) }
+    return normalized(
+      "\(column.of.flatMap(qualifier).map { $0 + "." } ?? "")\(column.name.sqlQuoted)",
+      of: origin.flatMap(types.column(at:)))
   }
 
   /// Names the columns of each `*` where whole records would give another result, or none.
@@ -95,7 +130,9 @@ extension Binder {
       })
     else { return [] }
     return select.results.filter { $0.expression == nil }.map { star in
-      let list = columns(ofStar: star, in: select)?.map(reference) ?? []
+      let list: [Fragment] = (columns(ofStar: star, in: select) ?? []).map {
+        "\(reference(to: $0)) AS \($0.name.sqlQuoted)"
+      }
       return ((star.nameToken ?? star.starToken)...star.starToken, "\(list)")
     }
   }

@@ -105,6 +105,11 @@ extension Binder {
 
   /// A parameter or a literal in quotes takes the type of the other operand, and a date that of a time.
   private func constant(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
+    if let text = literal(value), text != "now", [.date, .timestamp, .timestamptz].contains(type),
+      Array(text.utf8).withUnsafeBytes({ Instant(.text($0)) }) == nil
+    {
+      throw error("\(text.sqlLiteral) is not a time such as '2026-01-31 12:00'.", at: value)
+    }
     if value.kind == .parameter || literal(value) != nil {
       switch type {
       case .date: return "date(\(value))"
@@ -136,7 +141,11 @@ extension Binder {
         throw error("\(text.sqlLiteral) is compared with a number, but is not one.", at: value)
       }
       return UInt64(text) == nil ? "(\(text))" : "\(text)"
-    case .uuid: return "\(text.asciiLowercased.sqlLiteral)"
+    case .uuid:
+      guard Array("\"\(text.asciiLowercased)\"".utf8).withUnsafeBytes(FieldType.uuid.accepts) else {
+        throw error("\(text.sqlLiteral) is not a UUID with four hyphens.", at: value)
+      }
+      return "\(text.asciiLowercased.sqlLiteral)"
     case .duration: return "interval_ms(\(value))"
     default: return "\(value)"
     }

@@ -73,6 +73,7 @@ extension Binder {
         term.range, isIntervalColumn(value) ? "interval_ms(\(source(value.range)))" : "\(term)"
       )
     }
+    try checkJoinColumns(of: select)
     // SQLite would join the tables before the comma first.
     if let item = select.sources.drop(while: { !$0.followsComma }).first(where: \.keepsAllRows) {
       throw text.error(

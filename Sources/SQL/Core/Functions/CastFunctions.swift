@@ -100,8 +100,8 @@ enum CastFunctions {
       }
     }
     try call.reject(
-      "A value is not one of its enum's. If it was added to the database, pause and resume the "
-        + "source, and then reset the queries and views that order by it.")
+      "A value is not one of its enum's. Add it to the stream's columns, or pause and resume their "
+        + "source. Then reset the queries and views that order by it.")
   }
 
   /// Reads PostgreSQL's `-$1,200.50`.

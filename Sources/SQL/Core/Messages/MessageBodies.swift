@@ -56,6 +56,7 @@ extension DeclaredColumn: MessageStruct {
     code(&type)
     code(&labels)
     code(&isKey)
+    code(&hasManySpellings)
   }
 }
 

@@ -151,7 +151,9 @@ final class ValueChecks {
     var faults = probes.filter { !$0.uses.isEmpty }.flatMap(\.faults)
     for (first, second) in pairs {
       for (text, number) in [(first, second), (second, first)]
-      where text.types.intersection([.text, .number]) == .text && number.types.contains(.number) {
+      where text.types.contains(.text) && number.types.contains(.number)
+        && !(text.types.contains(.number) && number.types.contains(.text))
+      {
         faults.append(
           "\(text.subject) contains text but is compared with numbers in \(number.label), which "
             + "text never equals. Convert one side with CAST.")

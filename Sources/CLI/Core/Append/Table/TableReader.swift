@@ -15,6 +15,21 @@ package struct TableOptions {
   var nullValues: [[UInt8]] = []
   var hasDecimalComma = false
   var thousands: UInt8?
+  /// The types of the stream's columns, which take the place of the sample.
+  private(set) var declaredTypes: [String: ColumnType] = [:]
+
+  /// - Parameter columns: The stream's field `columns`.
+  package mutating func declare(_ columns: JSONObject) {
+    for (name, column) in columns {
+      declaredTypes[name] =
+        switch column["type"]?.asString.flatMap(FieldType.init) {
+        case .integer, .bigint, .double, .numeric, .decimal: .number
+        case .boolean: .json
+        case .json, nil: nil
+        default: .string
+        }
+    }
+  }
 }
 
 /// Buffers a sample from the start of the input, which decides the separator, the header and the column types.
@@ -194,6 +209,8 @@ package final class TableReader: RecordReader {
         columns[index].type = .fractional
       } else if index < initialTypes.count {
         columns[index].type = initialTypes[index]
+      } else if let declared = options.declaredTypes[column.name] {
+        columns[index].type = declared
       } else {
         setType(of: index, from: samples[index], text)
       }

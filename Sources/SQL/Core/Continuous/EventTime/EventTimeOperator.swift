@@ -74,7 +74,8 @@ final class EventTimeOperator: ContinuousOperator {
     let timed = tables.compactMap { $0 }
     immediate = try ImmediateJoin(statement, tables: timed)
     filter = try statement.definition.windowFilter.map { text throws(SQLError) in
-      try RecordExpression(text, option: "window.where", owner: statement.connection)
+      try RecordExpression(
+        text, option: "window.where", owner: statement.connection, table: timed[0].declaration)
     }
     for table in timed where filter?.usesHeaders == true { table.needsHeaders = true }
     guard let window = statement.definition.window else {

@@ -18,8 +18,12 @@ final class RecordExpression {
   /// The connection whose deadline applies.
   private let owner: SQLConnection
 
-  /// - Parameter option: The name of the expression in errors.
-  init(_ text: String, option: String, owner: SQLConnection) throws(SQLError) {
+  /// - Parameters:
+  ///   - option: The name of the expression in errors.
+  ///   - table: The declared columns, which are known only during validation.
+  init(_ text: String, option: String, owner: SQLConnection, table: DeclaredTable? = nil)
+    throws(SQLError)
+  {
     self.text = text
     self.owner = owner
     do throws(SQLError) {
@@ -28,9 +32,11 @@ final class RecordExpression {
           .invalid, "It has \(text.utf8.count) bytes. The limit is \(CompiledFilter.textBytesMax).")
       }
       // The line break ends a trailing comment.
-      var sql = try SQLText(
-        text, in: .statement, prefix: "SELECT (", suffix: "\n) AS _result FROM _record"
-      ).boundAsFilter(subject: "The expression")
+      let written = SQLText(
+        text, in: .statement, prefix: "SELECT (", suffix: "\n) AS _result FROM _record")
+      // The columns only reveal mistakes, because the meaning must be the same without them.
+      if table != nil { _ = try written.boundAsFilter(of: table, subject: "The expression") }
+      var sql = try written.boundAsFilter(subject: "The expression")
       sql.rejectsMistakes = owner.isExact
       let connection = try SQLConnection(isDeterministic: true)
       connection.isExact = owner.isExact

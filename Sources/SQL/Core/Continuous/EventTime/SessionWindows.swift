@@ -32,7 +32,8 @@ final class SessionWindows: TimeGrouping {
     self.tables = tables
     self.state = state
     self.by = try by.map { text throws(SQLError) in
-      try RecordExpression(text, option: "window.by", owner: tables[0].connection)
+      try RecordExpression(
+        text, option: "window.by", owner: tables[0].connection, table: tables[0].declaration)
     }
     if self.by?.usesHeaders == true {
       for table in tables { table.needsHeaders = true }

@@ -10,6 +10,8 @@ final class TimedTable {
   /// Whether the statement or an expression reads `_headers`.
   var needsHeaders: Bool
   let store: RecordStore
+  /// Set only during validation.
+  let declaration: DeclaredTable?
   /// If set, it holds what the statement needs of the records, and `store` stays empty.
   var panes: PaneStore?
 
@@ -25,8 +27,12 @@ final class TimedTable {
     self.state = state
     connection = statement.connection
     store = RecordStore(input: input, of: statement.compiled, in: state)
+    declaration = statement.definition.knownTables.first {
+      $0.name == statement.inputs[input].table
+    }
     time = try RecordExpression(
-      statement.timeExpression(ofInput: input), option: "time", owner: connection)
+      statement.timeExpression(ofInput: input), option: "time", owner: connection,
+      table: declaration)
     needsHeaders = store.format.keepsHeaders || time.usesHeaders
     statement.tables[input].source = store
   }

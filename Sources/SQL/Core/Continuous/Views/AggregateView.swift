@@ -169,16 +169,17 @@ final class AggregateView: ContinuousOperator {
     }
   }
 
-  /// Adds the current record, or changes nothing if it or one of its rows fails.
+  /// Adds the current record, or changes nothing if it fails or makes a row too large.
   private func addChecked(output: StepOutput) throws(SQLError) {
     undo = [:]
     distinctValues.beginUndo()
     defer { undo = nil }
+    var failure: SQLError?
     do throws(SQLError) {
       try addRecord()
       rows.clear()
       for earlier in (undo ?? [:]).values {
-        try writeRow(of: earlier.group, output: output)
+        failure = try writeRow(of: earlier.group, output: output) ?? failure
         guard rows.writerIndex <= Self.recordBytesMax else { throw Self.tooLarge }
       }
       groupBytes += rows.writerIndex
@@ -191,6 +192,8 @@ final class AggregateView: ContinuousOperator {
       distinctValues.undo()
       throw error
     }
+    guard let failure else { return }
+    throw SQLError(.failed, "The record counts, but its group now has no row. \(failure.message)")
   }
 
   private func addRecord() throws(SQLError) {
@@ -276,29 +279,32 @@ final class AggregateView: ContinuousOperator {
   }
 
   private func writeRows(bytesMax: Int, output: StepOutput) throws(SQLError) {
-    // A statement without GROUP BY has its row before any record arrives, unless that divides by a count of 0.
-    if plan.termCount == 0, case let group = try currentGroup(), group.saved == nil,
-      !group.isChanged
-    {
-      do {
-        try writeRow(of: group, output: output)
-        group.isChanged = true
-      } catch {
-        guard error.isCausedByRecord else { throw error }
-      }
+    // A statement without GROUP BY has its row before any record arrives.
+    if plan.termCount == 0, case let group = try currentGroup(), group.saved == nil {
+      group.isChanged = true
     }
     rows.clear()
     for group in groups where group.isChanged {
-      try writeRow(of: group, output: output)
+      let failure = try writeRow(of: group, output: output)
+      // Only the checked pass can name the record.
+      if let failure, bytesMax != .max { throw failure }
       guard rows.writerIndex <= bytesMax else { throw Self.tooLarge }
     }
   }
 
-  private func writeRow(of group: Group, output: StepOutput) throws(SQLError) {
+  /// Returns the error of a row that cannot be computed, such as a ratio whose divisor is still 0. The group then has
+  /// no row, and keeps its totals for later records.
+  private func writeRow(of group: Group, output: StepOutput) throws(SQLError) -> SQLError? {
     let start = rows.writerIndex
-    try writer.write(group.accumulators, into: &rows)
+    var failure: SQLError?
+    do { try writer.write(group.accumulators, into: &rows) } catch {
+      guard connection.isExact, error.isCausedByRecord else { throw error }
+      rows.moveWriterIndex(to: start)
+      failure = error
+    }
     group.row = start..<rows.writerIndex
     try output.checkSize(key: keys[group.number], value: row(of: group))
+    return failure
   }
 
   private func row(of group: Group) -> RawBytes {
