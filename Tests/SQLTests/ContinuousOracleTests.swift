@@ -39,7 +39,7 @@ import Wire
     #expect(view.rejected.isEmpty, "\(sql)")
   }
 
-  /// A row fails if its group's last `n` is a multiple of 50, so some records are undone and rejected.
+  /// A row is too large if its group's last `n` is a multiple of 50, so some records are undone and rejected.
   @Test(arguments: seeds(30))
   func distinctAggregatesAreRightAlsoAfterTheirMigration(seed: UInt64) throws {
     var random = Random(seed: seed)
@@ -53,7 +53,7 @@ import Wire
     }
     let sql = """
       SELECT n % 2, max(x), \(calls.enumerated().map { "\($1) AS c\($0)" }.joined(separator: ", ")),
-        CASE WHEN max(n) % 50 = 0 THEN abs(-9223372036854775807 - (count(*) > 0)) END
+        CASE WHEN max(n) % 50 = 0 THEN printf('%.*c', 1100000, 'v') END
       FROM orders GROUP BY n % 2
       """
     let (view, model) = (try ContinuousHarness(.view, sql), try PlainTables())

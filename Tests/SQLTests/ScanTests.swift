@@ -43,8 +43,8 @@ import Wire
     ("a JOIN b ON a.n + b.n = 10", 6, 3), ("b JOIN a ON a._key = b.k", 30, 3),
     ("a x JOIN a y ON y._offset = x._offset + 1", 29, 3),
     ("a x CROSS JOIN a y ON y.g = x.g AND y._time BETWEEN x._time - 1000 AND x._time", 57, 4),
-    ("b CROSS JOIN a ON a.t = CAST(b.n AS INTEGER)", 15, 2), ("b CROSS JOIN a ON a.t = b.n", 0, 2),
-    ("b CROSS JOIN a ON a.t > b.n", 600, 2),
+    ("b CROSS JOIN a ON a.t = CAST(b.n AS INTEGER)", 15, 2), ("b CROSS JOIN a ON a.t = b.k", 0, 2),
+    ("b CROSS JOIN a ON a.t < b.k", 600, 2),
     ("a JOIN (SELECT g, max(n) m FROM a GROUP BY g) c ON c.m = a.n", 3, 2),
   ])
   func joinsReadEachStreamAFewTimesAtMost(from: String, rows: Int, scansMax: Int) throws {

@@ -44,7 +44,7 @@ import Wire
     #expect(try view.engine.rows(RowsRequest(.key(ByteBuffer(string: "a")))).rows.isEmpty)
   }
 
-  @Test func aRecordThatFailsAtAnyStageChangesNothing() throws {
+  @Test func aRecordThatFailsChangesNothingUnlessOnlyItsRowFails() throws {
     let view = try ContinuousHarness(
       .view,
       """
@@ -55,7 +55,7 @@ import Wire
       #"{"v":{"a":1,"b":1}}"#, #"{"v":{"a":1,"c":1,"b":9223372036854775807}}"#,
       #"{"v":{"a":1,"d":-9223372036854775808}}"#, #"{"v":{"a":1},"w":-9223372036854775808}"#,
       #"{"v":{"a":1,"\#(String(repeating: "k", count: 5000))":1}}"#, #"{"v":{"a":2}}"#)
-    #expect(output == #"a={"k":"a","n":2,"total":3,"low":1} b={"k":"b","n":1,"total":1,"low":1}"#)
+    #expect(output == #"a={"k":"a","n":3,"total":4,"low":1} b={"k":"b","n":1,"total":1,"low":1}"#)
     #expect(view.rejected.map(\.offset.rawValue) == [1, 2, 3, 4])
   }
 

@@ -87,13 +87,14 @@ def test_an_error_points_into_the_text_that_the_user_wrote(run):
 
 def test_a_comparison_that_cannot_work_fails_or_causes_a_warning(run):
     for condition, warning in [
-        ("json_extract(payload, '$.ref') IN (1, 2)", "contains text"), ("payload->>'head' = 1", "objects"),
+        ("json_extract(payload, '$.ref') IN (-1, -2)", "contains text"), ("payload->>'head' = 1", "objects"),
         ("user-agent = 'curl'", None),
     ]:
         result = run(f"SELECT id FROM EVENTS e WHERE {condition}")
         assert warning in " ".join(result["warnings"]) if warning else "Text is compared" in result["detail"], condition
     for condition, message in [
         ("payload->>'size' = '1'", "'size' is a number"), ("'1' = payload->'head'->>'number'", "is a number"),
+        ("json_extract(payload, '$.ref') IN (1, 2)", "is text"),
         ("payload->>'merged' = 'true'", "a boolean"), ("at IN (SELECT _time FROM EVENTS)", "ms(at)"),
         ("(e.payload->>'$.ref') > 1", "is text"), ("id > date('now')", "id is a number"),
         ("_time > unixepoch() - 60", "seconds"), ("_time > '1h'", "interval '1 hour'"),

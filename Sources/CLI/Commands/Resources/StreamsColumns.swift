@@ -18,7 +18,7 @@ struct StreamsColumns: ClientCommand {
   @Argument(help: "Stream name.") var name: String
   @Option(help: ArgumentHelp("Examine this many of the newest records.", valueName: "N"))
   var limit = 100_000
-  @OptionGroup var serverOptions: ServerOptions
+  @OptionGroup var response: ResponseOptions
 
   func execute() throws(CommandError) {
     guard limit > 0 else { throw CommandError("--limit must be positive", code: ExitCodes.usage) }
@@ -29,8 +29,8 @@ struct StreamsColumns: ClientCommand {
       "POST", ClientRequest.path("sql"), json: ["sql": .string(sql)], isIdempotent: true)
     request.query = [("format", "ndjson")]
     var proposal = Proposal()
-    let response = try Client(try serverOptions.server()).send(request)
-    for line in response.body.split(separator: UInt8(ascii: "\n")) {
+    let body = try response.client().send(request).body
+    for line in body.split(separator: UInt8(ascii: "\n")) {
       let isRow = line.withUnsafeBytes { bytes in
         var row = JSONMembers(object: bytes)
         guard let member = row?.next(), member.rawName.elementsEqual("_value".utf8) else {

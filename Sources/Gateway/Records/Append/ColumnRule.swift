@@ -14,8 +14,8 @@ extension RecordRules {
         let names = columns.filter(\.isKey).map(\.name).joined(separator: ", ")
         throw Problem(
           .columnMismatch,
-          "No row can have this key, so null would delete nothing. A key has the value of \(names), "
-            + "and several values form a JSON array without spaces.")
+          "No row can have this key, so null would delete nothing. A key has the value of "
+            + "\(names), and several values form a JSON array without spaces.")
       }
       return nil
     }

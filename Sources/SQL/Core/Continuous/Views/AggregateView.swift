@@ -92,7 +92,8 @@ final class AggregateView: ContinuousOperator {
     feed = SourceFeed(for: statement)
     source = statement.inputs[0]
     store = try GroupStore(
-      for: statement, outline, in: state, hasDistinctValues: !inputs.sets.isEmpty)
+      for: statement, outline, in: state, hasDistinctValues: !inputs.sets.isEmpty,
+      rowsCanFail: statement.connection.isExact && plan.outputSQL != nil)
     distinctValues = DistinctValues(in: state, store: store)
   }
 

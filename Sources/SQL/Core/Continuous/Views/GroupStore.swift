@@ -59,14 +59,14 @@ final class GroupStore {
 
   convenience init(
     for statement: ContinuousStatement, _ outline: ViewOutline, in state: StateFile,
-    hasDistinctValues: Bool = false
+    hasDistinctValues: Bool = false, rowsCanFail: Bool = false
   ) throws(SQLError) {
     self.init(in: state, scope: statement.keyScope)
     let keep = statement.definition.keepMilliseconds
     assert(keep == nil && !statement.definition.publishesCommits || scope.stage == 0)
     keepTimes = statement.definition.keepTimes ?? keep.map { _ in .inline }
     keepMilliseconds = keepTimes.map { _ in keep ?? .max }
-    hasHiddenGroups = !outline.having.isEmpty || statement.isOverTables
+    hasHiddenGroups = !outline.having.isEmpty || statement.isOverTables || rowsCanFail
     self.hasDistinctValues = hasDistinctValues
     // `keep` deletes a range of these values for each group, which is slow in a merge tree.
     if hasDistinctValues, keep == nil {
