@@ -90,7 +90,8 @@ def integer(sql):
 
 def is_type_error(message):
     """Unlike SQLite, the server refuses to order text and numbers, and rejects a few other mistakes."""
-    return bool(re.search("is compared with|comparison with NULL|A chain such as|Integer overflow. For", message))
+    return bool(re.search("is compared with|comparison with NULL|A chain such as|Integer overflow. For|beyond 64 bits|"
+                          "but _key is text|spell times differently", message))
 
 
 class Generator:
@@ -118,7 +119,7 @@ class Generator:
         return self.rng.choice([
             f"({number(x)} {self.rng.choice('+-/')} nullif({number(y)}, 0))",
             f"coalesce({x}, {y})", f"nullif({x}, {y})", f"typeof({x})",
-            f"({x} || {y})", f"trim({x})", f"abs({x})", f"length({x})", f"max({x}, {y})",
+            f"({x} || {y})", f"trim({x})", f"abs({x})", f"round(length({x}))", f"max({x}, {y})",
             self.rng.choice([integer(x), f"CAST({number(x)} AS REAL)", f"CAST({x} AS TEXT)"]),
             f"CASE WHEN {self.condition(tables, depth - 1)} THEN {x} ELSE {y} END"])
 

@@ -121,6 +121,7 @@ VIEWS = [
     "SELECT {int} AS x FROM orders a EXCEPT SELECT {other int} FROM customers b",
     "SELECT {text} AS x FROM orders a INTERSECT SELECT {other text} FROM customers b",
     "SELECT {decimal} AS x FROM orders a UNION SELECT {other decimal} FROM customers b",
+    "SELECT {local} AS x FROM orders a UNION SELECT {other local} FROM customers b",
     "SELECT DISTINCT ON (a.ref) a.ref, a.id FROM orders a ORDER BY a.ref, {order}, a.id",
     "SELECT a.id FROM orders a ORDER BY {order}, a.id FETCH FIRST {count_literal} ROWS ONLY",
     "SELECT a.id, b.id AS x, {other value} AS y FROM orders a FULL JOIN customers b ON b.id = a.ref AND {bool}",
@@ -135,7 +136,7 @@ VIEWS = [
     "SELECT {key} AS k, string_agg({text}, ',' ORDER BY {order}, a.id) AS x FROM orders a GROUP BY 1",
     "SELECT array_agg({int} ORDER BY {order}, a.id) AS x FROM orders a WHERE {bool}",
     "SELECT percentile_cont(0.25) WITHIN GROUP (ORDER BY {decimal}) AS approximate, "
-    "percentile_disc(0.6) WITHIN GROUP (ORDER BY {text}) AS x FROM orders a",
+    "percentile_disc(0.6) WITHIN GROUP (ORDER BY {text_column}) AS x FROM orders a",
     "SELECT count(*) AS n, extract(epoch FROM a.delay) AS x FROM orders a GROUP BY a.delay",
     # The bound is far from every generated day, so the two clocks need not agree.
     "SELECT a.id FROM orders a WHERE a.at >= date_trunc('month', now()) - interval '45 years' AND {bool}"]

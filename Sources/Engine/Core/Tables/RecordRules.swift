@@ -20,6 +20,7 @@ package final class RecordRules: Sendable {
     let name: Range<Int>
     let type: FieldType
     let isRequired: Bool
+    let isKey: Bool
   }
 
   package let columns: [DeclaredColumn]
@@ -40,7 +41,8 @@ package final class RecordRules: Sendable {
       let (start, isRequired) = (names.count, column.isKey || requiredNames.contains(column.name))
       names += column.name.utf8
       let type = column.type.flatMap(FieldType.init) ?? .json
-      rules.append(Rule(name: start..<names.count, type: type, isRequired: isRequired))
+      rules.append(
+        Rule(name: start..<names.count, type: type, isRequired: isRequired, isKey: column.isKey))
       if isRequired { required[index / 64] |= 1 &<< UInt64(index) }
     }
     (self.columns, self.names, self.rules, self.required) = (columns, names, rules, required)
@@ -50,9 +52,10 @@ package final class RecordRules: Sendable {
   }
 
   /// - Parameter json: A valid JSON value.
-  package func check(_ json: UnsafeRawBufferPointer) throws(Mismatch) {
+  /// - Returns: The record's key, if its text occurs in `json` unchanged.
+  package func check(_ json: UnsafeRawBufferPointer) throws(Mismatch) -> UnsafeRawBufferPointer? {
     guard var members = JSONMembers(object: json) else { throw .notObject }
-    var (present, next) = (ColumnSet(), 0)
+    var (present, next, key) = (ColumnSet(), 0, UnsafeRawBufferPointer?.none)
     while let member = members.next() {
       // Most producers write the fields in the order of the columns.
       let isNext = next < rules.count && hasName(member.rawName, at: next) && !member.nameHasEscapes
@@ -72,11 +75,14 @@ package final class RecordRules: Sendable {
         throw .wrongValue(columns[index], rule.type)
       }
       present[index / 64] |= 1 &<< UInt64(index)
+      guard rule.isKey, keyFields.count == 1 else { continue }
+      key = value[0] == UInt8(ascii: "\"") ? JSONScanner.plainContent(of: value) : value
     }
-    guard case let missing = required & ~present, missing != .zero else { return }
-    for word in missing.indices where missing[word] != 0 {
-      throw .missing(columns[64 * word + missing[word].trailingZeroBitCount])
+    let missing = required & ~present
+    guard missing != .zero, let word = missing.indices.first(where: { missing[$0] != 0 }) else {
+      return key
     }
+    throw .missing(columns[64 * word + missing[word].trailingZeroBitCount])
   }
 
   /// Returns the key of a record that has passed the check: the text of one column, or a JSON array of several.

@@ -3,11 +3,12 @@ import GatewayCore
 import Wire
 
 extension RecordRules {
-  /// Returns the key that the columns give the record, or nil if it keeps its own.
+  /// Calls `add` with the key that the columns give the record, or else with its own.
   /// - Throws: `column_mismatch`, without the record's place in the request.
-  func admit(_ value: UnsafeRawBufferPointer, _ attributes: RecordAttributes) throws(Problem)
-    -> [UInt8]?
-  {
+  func admit(
+    _ value: UnsafeRawBufferPointer, _ attributes: RecordAttributes,
+    add: (UnsafeRawBufferPointer?) throws(Problem) -> Void
+  ) throws(Problem) {
     guard attributes.contentType == nil else { throw problem(.notObject) }
     if let key = attributes.key, value[0] == UInt8(ascii: "n") {
       guard isPossible(key: key) else {
@@ -17,18 +18,22 @@ extension RecordRules {
           "No row can have this key, so null would delete nothing. A key has the value of "
             + "\(names), and several values form a JSON array without spaces.")
       }
-      return nil
+      return try add(key)
     }
-    do { try check(value) } catch { throw problem(error) }
-    guard hasKey else { return nil }
-    let key = key(of: value)
-    guard attributes.key?.elementsEqual(key) != false else {
+    func addMatching(_ key: UnsafeRawBufferPointer) throws(Problem) {
+      guard attributes.key?.elementsEqual(key) == false else { return try add(key) }
       throw Problem(
         .columnMismatch,
         "The key differs from the one that the stream's key columns give. Send the record without "
           + "a key.")
     }
-    return key
+    let plainKey: UnsafeRawBufferPointer?
+    do { plainKey = try check(value) } catch { throw problem(error) }
+    if let plainKey { return try addMatching(plainKey) }
+    guard hasKey else { return try add(attributes.key) }
+    try key(of: value).withUnsafeBufferPointer { key throws(Problem) in
+      try addMatching(UnsafeRawBufferPointer(key))
+    }
   }
 
   private func problem(_ mismatch: Mismatch) -> Problem {

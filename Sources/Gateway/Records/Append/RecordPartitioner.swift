@@ -131,7 +131,7 @@ struct RecordPartitioner {
     if let rules {
       do {
         try lines.forEachRange { range throws(RecordRules.Mismatch) in
-          try rules.check(UnsafeRawBufferPointer(rebasing: body[range]))
+          _ = try rules.check(UnsafeRawBufferPointer(rebasing: body[range]))
         }
       } catch {
         return false
@@ -162,10 +162,12 @@ struct RecordPartitioner {
   private mutating func add(
     _ value: UnsafeRawBufferPointer, _ attributes: RecordAttributes, bytes: Int
   ) throws(Problem) {
-    let derivedKey = try rules?.admit(value, attributes)
-    try check(bytes: bytes + (attributes.key == nil ? derivedKey?.count ?? 0 : 0))
-    guard let derivedKey else { return route(value, attributes) }
-    derivedKey.withUnsafeBytes { key in
+    guard let rules else {
+      try check(bytes: bytes)
+      return route(value, attributes)
+    }
+    try rules.admit(value, attributes) { key throws(Problem) in
+      try check(bytes: bytes + (attributes.key == nil ? key?.count ?? 0 : 0))
       var keyed = attributes
       keyed.key = key
       route(value, keyed)

@@ -140,8 +140,32 @@ final class Binder {
       case .column: try bind(column: value)
       default: nil
       }
-    if let bound { return bound }
-    return source(value.range, with: try holes(value.children) + clauses(of: value))
+    let whole =
+      if let bound { bound } else {
+        source(value.range, with: try holes(value.children) + clauses(of: value))
+      }
+    return mixesSpellings(ValueKinds.alternatives(of: value))
+      ? canonicalTime(whole, like: value) : whole
+  }
+
+  /// Whether some of these times have the spelling of their source, and others that of a function.
+  func mixesSpellings(_ values: [Expression]) -> Bool {
+    let times = values.filter { $0.name != "null" }
+    guard times.count > 1, case let type = types[times[0]],
+      type == .timestamp || type == .timestamptz,
+      times.allSatisfy({ types[$0] == type })
+    else { return false }
+    return times.contains(where: hasStoredSpelling)
+      && times.contains { types.column(of: $0) == nil }
+  }
+
+  private func hasStoredSpelling(_ value: Expression) -> Bool {
+    types.column(of: value) != nil
+      || ValueKinds.alternatives(of: value).contains(where: hasStoredSpelling)
+  }
+
+  func canonicalTime(_ time: Fragment, like value: Expression) -> Fragment {
+    "cast_time(\(time), '\(String(describing: types[value]))')"
   }
 
   /// The subquery, filter and window of an expression.

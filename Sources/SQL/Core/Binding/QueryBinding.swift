@@ -53,12 +53,15 @@ extension Binder {
   private func results(of select: Select) -> [Hole] {
     findDependentColumns(of: select)
     return expandedStars(of: select)
-      + select.results.compactMap { result in
+      + select.results.enumerated().compactMap { index, result in
         guard let value = result.expression else { return nil }
+        let arms = select.query.selects.compactMap { $0.results.dropFirst(index).first?.expression }
+        let bound: Fragment =
+          value.name != "null" && mixesSpellings(arms)
+          ? canonicalTime("\(value)", like: value) : "\(value)"
         let parts: [Fragment.Part] =
           result.nameToken != nil
-          ? [.expression(value)]
-          : [.resultStart, .expression(value), .resultEnd(name: name(of: result, value))]
+          ? bound.parts : [.resultStart] + bound.parts + [.resultEnd(name: name(of: result, value))]
         return (value.range, Fragment(parts: parts))
       }
   }

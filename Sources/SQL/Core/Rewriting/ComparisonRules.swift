@@ -36,7 +36,7 @@ extension StatementRewriter {
     }
     compare(
       isReversed ? right : left, with: [isReversed ? left : right],
-      isOrdered: comparison.isInequality)
+      isOrdered: comparison.isInequality, isChecked: requireNumberAmongMatches(of: comparison))
   }
 
   func rewriteMembership(_ membership: Expression) {
@@ -110,7 +110,9 @@ extension StatementRewriter {
     return true
   }
 
-  func compare(_ subject: Expression, with others: [Expression], isOrdered: Bool) {
+  func compare(
+    _ subject: Expression, with others: [Expression], isOrdered: Bool, isChecked: Bool = false
+  ) {
     let operands = [subject] + others
     guard !others.isEmpty, !operands.contains(where: { $0.withoutParentheses.kind == .row }) else {
       return
@@ -123,7 +125,7 @@ extension StatementRewriter {
     if kinds[subject] == .unknown, others.allSatisfy({ isConstant($0) && isInSeconds($0) }) {
       return wrap(subject, as: .seconds)
     }
-    if isOrdered { requireSameType(of: operands) }
+    if isOrdered, !isChecked { requireSameType(of: operands) }
     let comparesTimes =
       isOrdered
       ? others.allSatisfy(mayBeTimeText)

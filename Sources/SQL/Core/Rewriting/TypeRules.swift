@@ -23,6 +23,18 @@ extension StatementRewriter {
     }
   }
 
+  /// Text exceeds every number, so `x > 5` needs to check only its matches. Returns false for any other comparison.
+  func requireNumberAmongMatches(of comparison: Expression) -> Bool {
+    let (field, bound) = (comparison.children[0], comparison.children[1])
+    guard comparison.name.hasPrefix(">"), field.kind == .column, kinds[field] == .unknown,
+      bound.kind == .literal, kinds[bound] == .number, checksTypes(of: comparison.children)
+    else { return false }
+    let value = edits.render(field.range)
+    let check = "\(RewriteFunctions.sameType)(\(value), 0, \(label(field).sqlLiteral))"
+    edits.wrap(comparison.range, "(", "AND (\(value) < '' OR \(check) IS NOT NULL))")
+    return true
+  }
+
   /// Makes it an error that two values differ only in their types, as 5 and '5' do. Other values are unequal under any
   /// conversion. The comparison itself stays as it is, so that it can use an index.
   func rejectAmbiguity(of subject: Expression, _ others: [Expression], in comparison: Expression) {
