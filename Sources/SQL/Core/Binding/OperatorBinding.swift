@@ -105,6 +105,10 @@ extension Binder {
 
   /// A parameter or a literal in quotes takes the type of the other operand, and a date that of a time.
   private func constant(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
+    // `TicketRules` accepts only a value's plain spelling, so that the tenant '7.0' does not see the rows of 7.
+    if text.clause == .pinned, type.isNumeric || type == .uuid || type == .boolean {
+      return "\(value)"
+    }
     if let text = literal(value), text != "now", [.date, .timestamp, .timestamptz].contains(type),
       Array(text.utf8).withUnsafeBytes({ Instant(.text($0)) }) == nil
     {
