@@ -86,7 +86,9 @@ final class StatementRun {
     try written.checkTokens()
     try written.checkIsSingleQuery()
     // Compilation reports a stream that cannot be opened, with its position.
-    let text = try Binder.bind(written) { [unowned self] in try? table(named: $0) }
+    let text = try Binder.bind(written, isTicket: request.isTicket) { [unowned self] in
+      try? table(named: $0)
+    }
     let parameters = try StatementParameters(json: request.parameters)
     source.willRead = { [unowned self] () throws(SQLError) in
       let waited = Deadline.nowNanoseconds - lastSendNanoseconds

@@ -21,6 +21,8 @@ final class Binder {
   let types: ExpressionTypes
   /// Whether `first` and `last` follow append order. In a window they follow event time.
   let followsAppendOrder: Bool
+  /// Whether the text is the condition or the statement of a ticket.
+  let isTicket: Bool
   /// The columns that a grouped primary key determines.
   var dependentColumns: Set<ObjectIdentifier> = []
   /// The number of each `?`, if some form changes the order of expressions.
@@ -31,14 +33,14 @@ final class Binder {
 
   /// - Parameter table: Returns what the catalog says about a name, or nil if no stream has it.
   static func bind(
-    _ text: SQLText, followsAppendOrder: Bool = true,
+    _ text: SQLText, followsAppendOrder: Bool = true, isTicket: Bool = false,
     table: @escaping (String) -> DeclaredTable? = { _ in nil }
   ) throws(SQLError) -> SQLText {
     let parser = SyntaxParser(text.tokens, isUnbound: true)
     var bound = text
     if let tree = SyntaxTree(parser) {
       let types = ExpressionTypes(text, table: table)
-      let binder = Binder(text, types, followsAppendOrder)
+      let binder = Binder(text, types, followsAppendOrder, isTicket || text.clause == .pinned)
       bound = try binder.expand(tree.root)
       bound.resultSchema = binder.resultSchema(of: tree.root)
       // Expressions do not retain the tree that they refer to.
@@ -50,7 +52,10 @@ final class Binder {
     return bound
   }
 
-  private init(_ text: SQLText, _ types: ExpressionTypes, _ followsAppendOrder: Bool) {
+  private init(
+    _ text: SQLText, _ types: ExpressionTypes, _ followsAppendOrder: Bool, _ isTicket: Bool
+  ) {
+    self.isTicket = isTicket
     (self.text, self.types, self.followsAppendOrder) = (text, types, followsAppendOrder)
     let reordering = ["distinct", "all", "any", "some", "offset", "order", "position", "trim"]
     if tokens.contains(where: { reordering.contains($0.syntax) }) {

@@ -94,7 +94,7 @@ extension Binder {
     let hasNumber = operands.contains {
       types[$0].isNumeric || $0.kind == .literal && tokens[$0.token].kind == .number
     }
-    guard hasNumber, text.clause != .pinned else { return }
+    guard hasNumber, !isTicket else { return }
     for operand in operands where [.text, .paddedText, .uuid].contains(types[operand]) {
       guard let name = types.column(of: operand)?.name else { continue }
       throw error(
@@ -106,7 +106,7 @@ extension Binder {
   /// A parameter or a literal in quotes takes the type of the other operand, and a date that of a time.
   private func constant(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
     // `TicketRules` accepts only a value's plain spelling, so that the tenant '7.0' does not see the rows of 7.
-    if text.clause == .pinned, type.isNumeric || type == .uuid || type == .boolean {
+    if isTicket, type.isNumeric || type == .uuid || type == .boolean {
       return "\(value)"
     }
     if let text = literal(value), text != "now", [.date, .timestamp, .timestamptz].contains(type),
