@@ -269,12 +269,15 @@ class Stage:
             self.ask("POST", "/v1/streams/s/shards/0:trim", {"before": str(step["below"])})
             for part in parts.values():
                 part.acknowledged = [n for n in part.acknowledged if n >= step["below"]]
+        elif "columns" in step:
+            self.ask("PATCH", "/v1/streams/s", {"columns": step["columns"]})
         elif "inject" in step:
             self.ask("POST", "/v1/streams/s/records", step["inject"].encode())
         elif "failed" in step:
             part, rejected = parts[step["failed"]], set(step["only"])
             self.want(set(part.failed) == rejected, "the wrong records failed", sorted(set(part.failed) ^ rejected))
-            missing = set(range(step["records"])) - rejected - set(part.acknowledged)
+            first = step.get("first", 0)
+            missing = set(range(first, first + step["records"])) - rejected - set(part.acknowledged)
             self.want(not missing, "neither failed nor acknowledged", sorted(missing))
         elif "result" in step:
             end = parts[step["result"]].end or {}

@@ -64,6 +64,7 @@ bad(<<"key">>) -> #{key => 1};
 bad(<<"text">>) -> #{value => {json, <<"\"\\ud800\"">>}};
 bad(<<"depth">>) -> #{value => lists:foldl(fun(_, Inner) -> [Inner] end, [], lists:seq(2, 510))};
 bad(<<"names">>) -> #{value => #{1 => a, <<"1">> => b}};
+bad(<<"column">>) -> #{value => #{n => <<"text">>}};
 bad(none) -> #{}.
 
 ms(Seconds) -> round(Seconds * 1000).
@@ -91,7 +92,8 @@ play(<<"produce">>, #{<<"as">> := As, <<"stream">> := Stream, <<"batch">> := Bat
     Began = erlang:monotonic_time(millisecond),
     HasFailed = atomics:new(1, []),
     Told = spawn_link(fun() -> gather(Command, [], HasFailed) end),
-    produce(Name, Command, 0, Began, Told, HasFailed),
+    First = maps:get(<<"first">>, Command, 0),
+    produce(Name, Command#{<<"first">> => First}, First, Began, Told, HasFailed),
     Result = case Command of
         #{<<"interrupt">> := true} ->
             ok = supervisor:terminate_child(millrace_sup, Name),
@@ -213,7 +215,7 @@ code({error, #{code := Code} = Failure}) ->
     logger:warning("~ts", [millrace:format_error(Failure)]),
     #{code => Code}.
 
-produce(_, #{<<"records">> := N}, N, _, _, _) -> ok;
+produce(_, #{<<"first">> := First, <<"records">> := Count}, N, _, _, _) when N =:= First + Count -> ok;
 produce(Name, #{<<"batch">> := Batch} = Command, N, Began, Told, HasFailed) ->
     _ = [say(Command, #{memory => resident()}) || N rem (10 * Batch) =:= 0],
     case Command of

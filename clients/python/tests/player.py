@@ -24,7 +24,8 @@ BAD_RECORDS: dict[str, dict[str, Any]] = {
     "record-size": {"value": "x" * (2 << 20)}, "body-size": {"value": "x" * (5 << 20)},
     "header": {"headers": {"attempt": 1}}, "headers": {"headers": {str(number): "" for number in range(65)}},
     "content-type": {"value": b"", "content_type": "text/\n"}, "key": {"key": 1}, "text": {"value": "\ud800"},
-    "depth": {"value": json.loads("[" * 510 + "]" * 510)}, "names": {"value": {1: "a", "1": "b"}}}
+    "depth": {"value": json.loads("[" * 510 + "]" * 510)}, "names": {"value": {1: "a", "1": "b"}},
+    "column": {"value": {"n": "text"}}}
 
 
 def say(command: Command, **facts: Any) -> None:

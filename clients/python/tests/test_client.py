@@ -117,6 +117,41 @@ def test_flush_and_close_say_what_is_not_stored(url: str) -> None:
     assert values(url, "made-later") == [2]
 
 
+def test_a_producer_pipelines_batches_to_a_stream_without_columns(running: Server, stream: str) -> None:
+    with contextlib.closing(Proxy(running.port, 1)) as proxy, millrace.Client(proxy.url, timeout=3600) as client:
+        proxy.change(Trouble(delay=0.01))
+        producer = client.new_producer(stream, batch_records=1)
+        for number in range(100):
+            producer.append(number)
+        producer.flush(PATIENCE)
+        proxy.change(Trouble(silent=True))
+        requests_before = proxy.requests
+        for number in range(5):
+            producer.append(number)
+        try:
+            until(lambda: proxy.requests == requests_before + 5)
+        finally:
+            with pytest.raises(millrace.Unreachable):
+                producer.close(0.01)
+
+
+def test_a_producer_stops_pipelining_after_a_mismatch_with_columns_declared_later(running: Server, stream: str) -> None:
+    with millrace.Client(running.url) as client:
+        producer = client.new_producer(stream, batch_records=10, linger=60, on_error=lambda record, error: None)
+        for number in range(100, 400):
+            producer.append({"n": number})
+        producer.flush(PATIENCE)
+        assert running.request("PATCH", f"/v1/streams/{stream}", {"columns": {"n": "integer"}}).status == 200
+        producer.append({"n": "a"})
+        with pytest.raises(millrace.BadRequest):
+            producer.flush(PATIENCE)
+        for number in range(400, 700):
+            producer.append({"n": number if number % 77 else "a"})
+        with pytest.raises(millrace.BadRequest):
+            producer.close(PATIENCE)
+    assert values(running.url, stream) == [{"n": number} for number in range(100, 700) if number < 400 or number % 77]
+
+
 def test_the_newest_producer_of_a_name_takes_over(url: str, stream: str) -> None:
     with millrace.Client(url) as client:
         old = client.new_producer(stream, producer_id="till-7", epoch=1)

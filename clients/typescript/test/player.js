@@ -18,6 +18,7 @@ const BAD_RECORDS = {
   "text": { value: "\ud800" },
   "depth": { value: JSON.parse("[".repeat(510) + "]".repeat(510)) },
   "names": { value: new Map([[1, "a"], ["1", "b"]]) },
+  "column": { value: { n: "text" } },
 };
 const consumers = new Map();
 setFlagsFromString("--expose-gc");

@@ -9,7 +9,9 @@
 %% record without a `notify()' target fails, the next append returns the error `records_lost' and adds no record.
 %%
 %% A record that the server rejects fails alone, or with the list that it was appended in. To keep the order while it
-%% sends the others again, the producer pipelines only batches within the limits that the server has accepted so far.
+%% sends the others again, the producer pipelines only batches within the limits that the server has accepted so far,
+%% and only if the stream has no columns. If columns are declared while the producer runs, it pipelines until the first
+%% mismatch, and the rejected batches that are then in flight can fail as a whole.
 -module(millrace_producer).
 -behaviour(gen_server).
 
@@ -68,6 +70,9 @@
     %% The largest record count, body size and record size that the server has accepted. Reset whenever the next
     %% request must be sent alone: in a new epoch, and when a rejected sequence number is reused.
     proven = {0, 0, 0} :: {non_neg_integer(), non_neg_integer(), non_neg_integer()},
+    %% Whether the stream is known to have no columns. Otherwise every batch is sent alone, because the server can
+    %% reject any of them for a record that does not fit.
+    may_pipeline = unknown :: unknown | looking_up | boolean(),
     %% The batch number and the buffer cost of records whose callbacks are running, by monitor.
     notifying = #{} :: #{reference() => {non_neg_integer(), non_neg_integer()}},
     logged_at = never :: never | integer(), closing_since = never :: never | integer(),
@@ -365,7 +370,7 @@ pump(#state{flying = Flying, sequence = Sequence, sealed = Sealed} = State) ->
                 {{value, #batch{count = Count, size = Size, largest = Largest} = Batch}, Rest} ->
                     {CountMax, SizeMax, LargestMax} = State#state.proven,
                     IsUnproven = Count > CountMax orelse Size > SizeMax orelse Largest > LargestMax,
-                    case IsUnproven orelse Batch#batch.is_exclusive of
+                    case IsUnproven orelse Batch#batch.is_exclusive orelse State#state.may_pipeline =/= true of
                         true when map_size(Flying) > 0 -> State;
                         IsExclusive -> pump(launch(Batch#batch{is_exclusive = IsExclusive}, State#state{sealed = Rest}))
                     end;
@@ -431,6 +436,35 @@ fly(Client, Request, Compression, Units, Deadline, Facts) ->
         end}),
     exit({shutdown, {ended, Result}}).
 
+%% Updates `may_pipeline' after a request. The lookup starts when records are waiting and could be pipelined.
+track_columns({error, #{code := column_mismatch}}, State) -> State#state{may_pipeline = false};
+track_columns({ok, _}, #state{may_pipeline = unknown, client = Client, stream = Stream} = State) ->
+    case State#state.open =:= none andalso queue:is_empty(State#state.sealed) of
+        true -> State;
+        false ->
+            Producer = self(),
+            _ = spawn_link(fun() -> Producer ! {may_pipeline, has_no_columns(Client, Stream, Producer)} end),
+            State#state{may_pipeline = looking_up}
+    end;
+track_columns(_, State) -> State.
+
+%% Retries temporary failures for as long as the producer runs. Returns false after any other failure.
+has_no_columns(Client, Stream, Producer) ->
+    Request = #{method => <<"GET">>, path => [<<"/v1/streams/">>, uri_string:quote(Stream)]},
+    Options = #{kind => own, cancelled => fun() -> not is_process_alive(Producer) end},
+    case millrace_client:request(Client, Request, Options) of
+        {ok, #{body := Body}} ->
+            case millrace_json:decode(Body) of
+                {ok, #{} = Document} -> maps:get(<<"columns">>, Document, null) =:= null;
+                _ -> false
+            end;
+        {error, #{code := closed}} -> false;
+        {error, Failure} ->
+            logger:warning("millrace: cannot get the columns of ~ts; sending one batch at a time: ~ts",
+                           [Stream, millrace:format_error(Failure)], #{application => millrace}),
+            false
+    end.
+
 %% The fastest level. Higher levels take several times as long and save a tenth of the bytes.
 gzip(Plain) ->
     Stream = zlib:open(),
@@ -487,13 +521,15 @@ handle_info({'EXIT', Pid, Reason}, #state{flying = Flying} = State) ->
                 {shutdown, {ended, Known}} -> Known;
                 _ -> {error, millrace_client:failure(crashed, "the request process exited: ~0tP", [Reason, 9], 'maybe')}
             end,
-            after_all(pump(settled(Batch, Result, State#state{flying = Left})));
+            after_all(pump(settled(Batch, Result, track_columns(Result, State#state{flying = Left}))));
         error -> {noreply, State} % another linked process; the supervisor's exit goes to terminate/2
     end;
 handle_info({'DOWN', Monitor, process, _, _}, #state{notifying = Notifying} = State)
   when is_map_key(Monitor, Notifying) ->
     {{_, Cost}, Left} = maps:take(Monitor, Notifying),
     after_all(measured(release(Cost, State#state{notifying = Left})));
+handle_info({may_pipeline, MayPipeline}, #state{may_pipeline = looking_up} = State) ->
+    {noreply, State#state{may_pipeline = MayPipeline}};
 handle_info(aged, State) -> after_all(pump(State#state{timer = none}));
 handle_info(closing, State) ->
     _ = erlang:send_after(?ROOM_MS, self(), closing),

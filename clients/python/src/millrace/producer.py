@@ -74,6 +74,8 @@ class Producer:
     #   that interrupts an append can wait for the event loop.
     # - A batch that exceeds what the server has accepted so far is the only one in flight. If the server rejects it,
     #   its valid records can be sent again before any later record.
+    # - Unless the stream is known to have no columns, every batch is the only one in flight, because the server can
+    #   reject any of them for a record that does not fit.
 
     def __init__(
         self, transport: Transport, stream: str, path: str, *, producer_id: str, epoch: int, batch_records: int,
@@ -119,6 +121,9 @@ class Producer:
         """Whether the server has accepted a request of this epoch. Until then it cannot detect reordering."""
         self._proven: tuple[int, ...] = (0, 0, 0)
         """The largest extent that the server has accepted. Reset whenever the next request must be sent alone."""
+        self._may_pipeline: bool | None = None
+        """True if the stream has no columns, False if it has or may have some, and None until it is looked up."""
+        self._lookup: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._guard: asyncio.Task[None] | None = None
         self._changed: set[asyncio.Future[None]] = set()
@@ -283,7 +288,7 @@ class Producer:
             raise
         finally:
             self._abort()
-            await self._wait_for_guard()
+            await self._wait_for_tasks()
 
     async def _shut_down(self, timeout: float) -> None:
         """Closes the producer without raising for failed records. See `_drain` for the timeout."""
@@ -293,7 +298,7 @@ class Producer:
             await self._drain(timeout)
         finally:
             self._abort()
-            await self._wait_for_guard()
+            await self._wait_for_tasks()
 
     async def _drain(self, timeout: float) -> None:
         """Sends all records, and fails the remaining ones when none has been stored for `timeout` seconds."""
@@ -321,9 +326,10 @@ class Producer:
             await self._drain(shutdown.EXIT_TIMEOUT)
             raise
 
-    async def _wait_for_guard(self) -> None:
-        if self._guard is not None and not self._guard.done():
-            await asyncio.wait({self._guard})
+    async def _wait_for_tasks(self) -> None:
+        for task in (self._guard, self._lookup):
+            if task is not None and not task.done():
+                await asyncio.wait({task})
 
     def _use_current_loop(self) -> None:
         """Moves the producer to the running event loop if its previous loop has stopped."""
@@ -334,7 +340,7 @@ class Producer:
         if self._loop.is_running():
             raise errors.Closed("the producer is in use on another event loop; create one client per event loop")
         self._loop, self._thread = loop, threading.get_ident()
-        self._timer, self._guard, self._changed = None, None, set()
+        self._timer, self._guard, self._lookup, self._changed = None, None, None, set()
         for batch in list(self._in_flight):
             self._start_request(batch)
         self._pump()
@@ -381,7 +387,7 @@ class Producer:
                 self._fail(self._formed.popleft(), errors.Unreachable(
                     f"the record was not sent within {self._give_up_after} s (give_up_after){earlier}", "no"))
                 continue
-            batch.is_exclusive = batch.is_exclusive or any(
+            batch.is_exclusive = batch.is_exclusive or not self._may_pipeline or any(
                 wanted > proven for wanted, proven in zip(batch.extent, self._proven))
             if batch.is_exclusive and self._in_flight:
                 break
@@ -391,9 +397,29 @@ class Producer:
             self._formed.popleft()
         if not self._has_pending:
             shutdown.busy.discard(self)
+            if self._lookup is not None:
+                self._lookup.cancel()
         if self._has_pending:  # Checked again, because another thread may have appended.
             shutdown.busy.add(self)
             self._start_guard()
+
+    def _start_lookup(self) -> None:
+        """Looks up the stream's columns in the background, if records are waiting and could be pipelined."""
+        if self._may_pipeline is None and self._has_pending and (self._lookup is None or self._lookup.done()):
+            self._lookup = self._loop.create_task(self._look_up_columns())
+
+    async def _look_up_columns(self) -> None:
+        try:
+            response = await self._transport.call(
+                "GET", self._path.rpartition("/")[0], is_background=True, retry_for=math.inf)
+            may_pipeline = not json.loads(response.body).get("columns")
+        except asyncio.CancelledError:
+            raise
+        except Exception as error:
+            logger.warning("cannot get the columns of %s; sending one batch at a time: %s", self.stream, error)
+            may_pipeline = False
+        if self._may_pipeline is None:  # A mismatch in the meantime takes precedence.
+            self._may_pipeline = may_pipeline
 
     def _is_batch_due(self) -> bool:
         """Sets each wake-up threshold before checking it, so that a concurrent append is never missed."""
@@ -476,11 +502,14 @@ class Producer:
             result: Appended | errors.MillraceError = errors.Unreachable("the append was cancelled", "maybe")
         else:
             result = task.result()
+        if not isinstance(result, Appended) and result.code == "column_mismatch":
+            self._may_pipeline = False
         if isinstance(result, Appended):
             self._is_known = True
             self._proven = tuple(map(max, self._proven, batch.extent))
             self._stored += len(batch.deliveries)
             self._finish(batch, Stored(result, [one._key for one in batch.deliveries], self._id, batch.sequence))
+            self._start_lookup()
         elif result.code in BAD_CONTENT and batch.sequence == self._sequence - 1:
             self._isolate(batch, result)
         else:
@@ -504,7 +533,8 @@ class Producer:
 
     def _request_failed(self, batch: _Batch, error: errors.MillraceError) -> None:
         if error.code in BAD_CONTENT:
-            # The server's limits were lowered. A later batch is already in flight, so a retry would reorder records.
+            # The server's limits were lowered, or columns were declared after the lookup. A later batch is already in
+            # flight, so a retry would reorder records.
             self._proven = (0, 0, 0)
         if isinstance(error, errors.StaleProducer):
             self._closing = str(error)
