@@ -95,11 +95,15 @@ public enum SmallFile {
     try syncDirectory(of: path)
   }
 
-  /// Creates a new file. Fails if `path` exists.
+  /// Creates a new file. Fails if `path` exists. The file gets its name only when it is complete, so neither another
+  /// process nor a restart after a crash finds a part of it.
   public static func create(_ path: String, with bytes: some Sequence<UInt8>, mode: mode_t)
     throws(FileFault)
   {
-    try write(path, bytes, mode: mode)
+    let temporary = "\(path).\(UInt64.random(in: 0 ... .max)).new"
+    try write(temporary, bytes, mode: mode)
+    defer { unlink(temporary) }
+    try check("link", link(temporary, path))
     try syncDirectory(of: path)
   }
 

@@ -60,6 +60,15 @@ import Wire
     #expect(try ConfigurationVault(keyFile: path).keyID != first.keyID)
   }
 
+  @Test func `is the same for servers that start together`() async throws {
+    for round in 0..<100 {
+      let path = "\(path).\(round)"
+      async let first = Task.detached { try ConfigurationVault(keyFile: path).keyID }.value
+      async let second = Task.detached { try ConfigurationVault(keyFile: path).keyID }.value
+      #expect(try await first == second)
+    }
+  }
+
   @Test(arguments: [0o640, 0o604, 0o620] as [mode_t])
   func `is rejected when other users can access it`(mode: mode_t) throws {
     _ = try ConfigurationVault(keyFile: path)
