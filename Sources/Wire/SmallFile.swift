@@ -103,7 +103,7 @@ public enum SmallFile {
     let temporary = "\(path).\(UInt64.random(in: 0 ... .max)).new"
     try write(temporary, bytes, mode: mode)
     defer { unlink(temporary) }
-    try check("link", link(temporary, path))
+    try check("create", link(temporary, path))
     try syncDirectory(of: path)
   }
 

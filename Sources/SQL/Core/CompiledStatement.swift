@@ -10,8 +10,9 @@ package final class CompiledStatement {
   private(set) var handle: OpaquePointer?
   /// The result columns of the statement as it was written.
   private(set) var resultColumns: [ResultColumn] = []
-  /// The scale of each sum of decimals, by the position of its function's name among the tokens of `text.rewritten`.
+  /// These two come from `StatementRewriter`. Their keys are positions among the tokens of `text.rewritten`.
   private(set) var scalesOfSums: [Int: Int] = [:]
+  private(set) var longAggregates: [Int: [Bool]] = [:]
   private var declaredColumns = DeclaredColumns()
   private var schema: SchemaDiscovery
   private var tables: [RecordTable] = []
@@ -94,7 +95,9 @@ package final class CompiledStatement {
     let rewriter = parse(isAdHoc: presence != nil && !isRepeated)
     rewriter?.rewritesOuterJoins = presence != nil
     try replace(&handle, using: rewriter)
-    scalesOfSums = rewriter?.scalesOfSums ?? [:]
+    (scalesOfSums, longAggregates) = (
+      rewriter?.scalesOfSums ?? [:], rewriter?.longAggregates ?? [:]
+    )
     if text.rejectsMistakes, let (message, offset) = rewriter?.firstMistake {
       throw text.error(message, at: schema.text.token(atRewrittenOffset: offset))
     }
@@ -111,10 +114,13 @@ package final class CompiledStatement {
   )
     -> StatementRewriter?
   {
-    StatementRewriter(
+    let hasDecimals =
+      declaredColumns.contains { $0.scale != nil }
+      || connection.isExact && text.tokens.contains { ["decimal", "numeric"].contains($0.syntax) }
+    return StatementRewriter(
       sql ?? String(decoding: schema.text.rewritten, as: UTF8.self), columns: columns,
       declaredColumns: declaredColumns, declared: parameterKinds.merging(columnKinds) { $1 },
-      isAdHoc: isAdHoc, on: connection)
+      hasDecimals: hasDecimals, isAdHoc: isAdHoc, on: connection)
   }
 
   /// Applies the rules of `StatementRewriter`, which leave `text` and the layout of a view's state as they are.
@@ -239,7 +245,7 @@ package final class CompiledStatement {
       if types.contains(.roundedNumber) {
         observations.notes.insert(
           "The field \(name) contains numbers with more than 17 digits, which are rounded. To keep "
-            + "all digits, select _value->'\(name)'.")
+            + "all digits, declare it as numeric, or write CAST(_value->'\(name)' AS numeric).")
       }
     }
     if !plan.fields.isEmpty { observations.notes.formUnion(plan.notesAboutRecordsWithoutFields) }
@@ -281,15 +287,18 @@ package final class CompiledStatement {
     guard tables.count < Self.streamsMax else {
       throw text.error("A statement can read at most \(Self.streamsMax) streams.", at: index)
     }
+    let declared: [DeclaredColumn]
     do {
-      declaredColumns.add(try openStream(name), of: name)
+      declared = try openStream(name)
     } catch var error {
       error.position = error.position ?? text.position(of: index)
       throw error
     }
+    declaredColumns.add(declared, of: name)
     tables.append(
       RecordTable(
         stream: name, internalName: internalName, source: source.source(forTable: name),
+        longFields: Set(declared.filter { connection.isExact && $0.mayBeLong }.map(\.name)),
         connection: connection))
   }
 

@@ -107,8 +107,15 @@ package struct StatementParameters {
         statement.connection.notes.insert(
           "The parameter \(label) is an array, which never equals text or a number.")
       }
+      // A number that is cast to a decimal keeps all of its digits as text.
+      let isDecimal =
+        use.map { [1, 2].map($0.advanced).map(text.outline.syntax) } == ["as", "numeric"]
       let status = value.withUnsafeBytes { json in
-        SQLValue.decoding(json: json) { $0.bind(to: target, at: index + 1) }
+        SQLValue.decoding(json: json) { value in
+          let isLong =
+            isDecimal && statement.connection.isExact && value.number != nil && json.count > 16
+          return (isLong ? .text(json) : value).bind(to: target, at: index + 1)
+        }
       }
       guard status == SQLITE_OK else { throw statement.connection.takeError(status: status) }
     }

@@ -38,6 +38,12 @@ package struct DeclaredColumn: Sendable, Hashable {
     hasManySpellings = details?["any_spelling"] == true
   }
 
+  /// Whether the column is a decimal whose type allows more than the 15 digits that a real holds.
+  package var mayBeLong: Bool {
+    let precision = type?.drop { $0 != "(" }.dropFirst().prefix(while: \.isNumber)
+    return scale != nil && precision.flatMap { Int($0) } ?? .max > 15
+  }
+
   /// The member `millrace` of the column's JSON Schema.
   package var details: JSONObject {
     var details = JSONObject()

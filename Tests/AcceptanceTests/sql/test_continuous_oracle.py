@@ -246,8 +246,12 @@ def test_an_interval_join_equals_a_range_join_of_the_accepted_records(server, na
     generator = random.Random(drawn_seed() + round_)
     left, right, shards = f"{name}.l", f"{name}.r", generator.randint(1, 2)
     inputs = {left: make_records(generator, 80, 3000), right: make_records(generator, 80, 3000, first_id=1000)}
-    for stream in inputs:
+    for stream, records in inputs.items():
         server.create(stream, {"shards": shards})
+        # A join rejects a record whose value differs from another only in its type.
+        for record in records:
+            if record.get("b") == "1":
+                record["b"] = "one"
     before, after = generator.choice([0, 200, 900]), generator.choice([0, 300, 1000])
     template = generator.choice([
         'SELECT l.id, r.id AS other FROM "{left}" l JOIN "{right}" r ON r.a = l.a AND {near}',

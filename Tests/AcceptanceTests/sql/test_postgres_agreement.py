@@ -6,6 +6,7 @@ SEED repeats the data and the statements of a run. Run pytest with `-rP` to see 
 import collections
 import datetime
 import decimal
+import json
 import math
 import random
 
@@ -32,7 +33,11 @@ def is_equal(column, expected, found):
         return found == expected.isoformat()
     if column == "approximate":
         return math.isclose(expected, found, rel_tol=1e-12, abs_tol=1e-12)
-    return found == (float(expected) if isinstance(expected, decimal.Decimal) else expected)
+    return expected == (float(found) if isinstance(expected, float) else found)
+
+
+def with_all_digits(response):
+    return json.loads(response.body, parse_float=decimal.Decimal)
 
 
 def in_utc(time):
@@ -91,7 +96,7 @@ class Comparison:
     def check_statement(self, sql):
         response = self.server.request("POST", "/v1/sql", {"sql": sql})
         if self._succeeded("statement", sql, response):
-            self._compare("statement", sql, response.json["rows"], is_ordered="orders a ORDER BY" in sql)
+            self._compare("statement", sql, with_all_digits(response)["rows"], is_ordered="orders a ORDER BY" in sql)
 
     def check_filters(self, count):
         """A filter reads the history of a table, so only its results for the current rows are compared."""
@@ -108,7 +113,8 @@ class Comparison:
             if skipped := response.json.get("skipped"):
                 self._count_error("filter", sql, skipped[0])
             else:
-                self._compare("filter", sql, [list(record["value"].values()) for record in response.json["records"]
+                records = with_all_digits(response)["records"]
+                self._compare("filter", sql, [list(record["value"].values()) for record in records
                                               if (record["shard"], record["offset"]) in current])
 
     def create_views(self, prefix):
@@ -124,7 +130,7 @@ class Comparison:
         # A view may report an error for a row, but must not stop.
         assert response.status == 200 or self.server.get(f"/v1/views/{name}").json["state"] != "failed", (sql, response)
         if self._succeeded("view", sql, response):
-            self._compare("view", sql, [list(item["value"].values()) for item in response.json["items"]])
+            self._compare("view", sql, [list(item["value"].values()) for item in with_all_digits(response)["items"]])
 
     def _succeeded(self, kind, sql, response):
         """Only 422 and, from a view that cannot compute a row, 409 are errors of the SQL. A crash fails the test."""

@@ -112,22 +112,24 @@ def test_a_lookup_in_a_view_finds_rows_that_were_appended_earlier(node):
         assert values(node, "out", last // 200 + 1)[-1] == {"id": last}
 
 
-def test_likely_mistakes_cause_warnings(node):
+def test_a_number_that_is_joined_with_a_key_is_rejected(node):
     node.create("users")
     node.create("orders")
     append(node, "users", [{"id": 1}], key="id")
     append(node, "orders", [{"user": 1, "ts": START // 1000}])
     lookup = "SELECT count(*) AS n FROM orders o JOIN users u ON u._key = {}"
     join = {"join": {"users": {"latest": True}}}
-    for name, sql, fields, warning in [
-        ("number", lookup.format("o.user"), join, "_key is text"),
-        ("text", lookup.format("CAST(o.user AS TEXT)"), join, None),
-        ("seconds", "SELECT count(*) FROM orders GROUP BY tumble(ts, '1m')", {}, None),
-        ("intended", "SELECT count(*) FROM orders GROUP BY tumble(ts, 60)", {}, None),
+    for name, sql, fields in [
+        ("text", lookup.format("CAST(o.user AS TEXT)"), join),
+        ("seconds", "SELECT count(*) FROM orders GROUP BY tumble(ts, '1m')", {}),
+        ("intended", "SELECT count(*) FROM orders GROUP BY tumble(ts, 60)", {}),
     ]:
         create(node, "views", name, sql, **fields)
         rows(node, name)
-        warnings = node.get(f"/v1/views/{name}").json["warnings"]
-        assert [warning in text for text in warnings] == [True] if warning else warnings == []
+        assert node.get(f"/v1/views/{name}").json["warnings"] == []
+    create(node, "views", "number", lookup.format("o.user"), **join)
+    rows(node, "number")
+    status = node.get("/v1/views/number").json
+    assert status["records_rejected"] == "1" and "_key is text" in " ".join(status["warnings"])
     assert rows(node, "text") == {"[]": {"n": 1}}
     assert list(rows(node, "seconds")) == [str(START // 60_000 * 60_000)]

@@ -11,12 +11,13 @@ TABLES = {"customers": 8, "orders": 30}
 COLUMNS = {
     "ref": ("int", "int"), "qty": ("int", "bigint"), "price": ("decimal", "numeric(8, 2)"),
     "rate": ("decimal", "numeric(5, 3)"), "weight": ("double", "float8"), "name": ("text", "text"),
-    "note": ("text", "varchar(20)"), "paid": ("bool", "boolean"), "at": ("instant", "timestamptz"),
+    "note": ("text", "varchar(30)"), "paid": ("bool", "boolean"), "at": ("instant", "timestamptz"),
     "seen": ("local", "timestamp"), "due": ("date", "date"), "priority": ("enum", "priority"),
     "delay": ("interval", "interval"), "opens": ("time", "time"), "fee": ("money", "money"),
-    "code": ("char", "char(4)")}
+    "code": ("char", "char(4)"), "balance": ("long", "numeric(38, 18)"), "share": ("long", "numeric"),
+    "email": ("caseless", "citext")}
 """The type in forms, and the type in PostgreSQL."""
-SCHEMA = "CREATE TYPE priority AS ENUM ('low', 'medium', 'high');" + "".join(
+SCHEMA = "CREATE EXTENSION citext; CREATE TYPE priority AS ENUM ('low', 'medium', 'high');" + "".join(
     f"CREATE TABLE {table} (id int PRIMARY KEY, {', '.join(f'{name} {sql}' for name, (_, sql) in COLUMNS.items())});"
     for table in TABLES)
 
@@ -30,10 +31,16 @@ DAYS = ["2023-12-31", "2024-01-31", "2024-02-29", "2024-03-31", "2024-12-30", "2
 TIMES = ["00:00:00", "09:30:00", "12:00:00.25", "23:59:59"]
 LITERALS = {
     "int": ["0", "1", "2", "3", "5", "7", "12", "(-1)", "(-7)"],
-    "decimal": ["0.1", "0.2", "0.07", "1.15", "2.5", "19.90", "3.00", "(-0.5)", "(-2.35)"],
+    "decimal": ["0.1", "0.2", "0.07", "1.15", "1.5", "2.5", "19.90", "3.00", "(-0.5)", "(-2.35)"],
+    # Several of these have the same nearest double.
+    "long": ["0", "1.5", "1.500000000000000001", "1.499999999999999999", "1234567.123456789012345678", "7",
+             "1234567.123456789012345679", "0.000000000000000001", "9007199254740993", "12345678901234567890",
+             "(-1.500000000000000001)", "(-0.999999999999999999)", "99999999999999.99"],
+    "caseless": quoted("ada", "Ada", "ADA", "Bob", "bob", "émile", "Émile", "_", "7"),
     # Sums of these are exact in any order.
     "double": ["0.25", "1.5", "2.5", "7", "(-0.5)", "(-3.75)"],
-    "text": quoted("", "a", "Ada", "ada", "Émile", "émile", "Жук", "a_b", "50%", " pad ", "10", "9", "it''s", "a\\b"),
+    "text": quoted("", "a", "Ada", "ada", "Émile", "émile", "Жук", "a_b", "50%", " pad ", "10", "9", "it''s", "a\\b",
+                   "2024-3-5", "2024-10-01", "2024-10-01T02:00+02:00", "2024-10-01T00:00Z"),
     "bool": ["true", "false"],
     "instant": quoted(*(f"{day} {time}{zone}" for day in DAYS for time in TIMES for zone in ("+00", "-05"))),
     "local": quoted(*(f"{day} {time}" for day in DAYS for time in TIMES)),
@@ -54,8 +61,8 @@ LITERALS = {
     "direction": ["", "DESC", "NULLS FIRST", "DESC NULLS LAST"],
     "count": ["1", "2", "3", "5"]}
 PREFIXES = {"instant": "timestamptz ", "local": "timestamp ", "date": "date "}
-PLAIN = ["int", "decimal", "double", "text", "instant", "local", "date"]
-DECLARED = ["enum", "interval", "time", "money", "char"]
+PLAIN = ["int", "decimal", "long", "double", "text", "instant", "local", "date"]
+DECLARED = ["enum", "interval", "time", "money", "char", "caseless"]
 """Types whose order is known only from the declaration of a column."""
 
 FORMS = {
@@ -70,6 +77,11 @@ FORMS = {
         "({decimal_column} * {decimal_column})", "round({decimal}, 1)", "round({decimal})", "abs({decimal})",
         "floor({decimal})", "ceil({decimal})", "{decimal}::numeric(12, 1)", "{int}::numeric",
         "mod({decimal}, 0.7)"],
+    "long": [
+        "({long_column} + {long})", "({long} - {decimal_column})", "({long_column} * {int_literal})",
+        "(-{long_column})", "({long_column} * {decimal_column})", "round({long_column}, 17)", "round({long_column})",
+        "abs({long_column})", "floor({long_column})", "ceil({long_column})",
+        "{long_column}::numeric(30, 4)", "{long_column}::text::numeric"],
     "double": ["({double} + {double})", "({double} * {int_literal})", "({int_column} ^ 2)", "{int}::float8"],
     "text": [
         "lower({text})", "upper({text})", "({text} || {text})", "({text} || {int})", "concat({text}, {int})",
@@ -90,7 +102,11 @@ FORMS = {
         *(f"({{{kind}_column}} {{operator_literal}} {{{kind}_literal}})" for kind in PLAIN + DECLARED),
         "({bool} AND {bool})", "({bool} OR {bool})", "(NOT {bool})", "({bool} IS NOT TRUE)", "({text} IS NULL)",
         "({int} {operator_literal} {decimal})", "({int_column} IN ({quoted_literal}, {quoted_literal}))",
-        "({int} IS DISTINCT FROM {int})",
+        "({int} IS DISTINCT FROM {int})", "({long_column} {operator_literal} {decimal})",
+        "({decimal_column} {operator_literal} {long_literal})",
+        "({long_column} IN ({long_literal}, {long_literal}))", "({long_column} BETWEEN {long_literal} AND {long})",
+        "({caseless_column} IN ({caseless_literal}, {caseless_literal}))", "({caseless_column} LIKE {like_literal})",
+        "(CASE {caseless_column} WHEN {caseless_literal} THEN true ELSE false END)",
         "({decimal} BETWEEN {decimal} AND {decimal})", "({instant} < {date})", "({int} NOT IN ({int}, {int_literal}))",
         "({text} = ANY (ARRAY[{text_literal}, {text_literal}]))", "({int} <> ALL (ARRAY[{int_literal}, 2]))",
         "({text} LIKE {like_literal})", "({text} NOT LIKE {like_literal})", "({text} ILIKE {like_literal})",
@@ -104,6 +120,8 @@ FORMS["key"] = [f"{{{kind}_column}}" for kind in [*PLAIN, "bool", "enum", "char"
 FORMS["order"] = [f"{{{kind}_column}} {{direction_literal}}" for kind in PLAIN + DECLARED]
 FORMS["aggregate"] = [
     "count(*)", "count({value})", "count(DISTINCT {key})", "sum({int})", "sum({decimal})", "sum({double})",
+    "sum({long})", "sum({decimal_column} + 9000000000000.01)", "sum(DISTINCT {long_column})",
+    "count(DISTINCT {caseless_column})",
     "sum({decimal}) FILTER (WHERE {bool})", "bool_and({bool})", "bool_or({bool})",
     *(f"{name}({{{kind}}})" for name in ("min", "max") for kind in [*PLAIN, "enum_column", "money_column"])]
 
@@ -136,14 +154,26 @@ VIEWS = [
     "SELECT {key} AS k, string_agg({text}, ',' ORDER BY {order}, a.id) AS x FROM orders a GROUP BY 1",
     "SELECT array_agg({int} ORDER BY {order}, a.id) AS x FROM orders a WHERE {bool}",
     "SELECT percentile_cont(0.25) WITHIN GROUP (ORDER BY {decimal}) AS approximate, "
-    "percentile_disc(0.6) WITHIN GROUP (ORDER BY {text_column}) AS x FROM orders a",
+    "percentile_disc(0.6) WITHIN GROUP (ORDER BY {text}) AS x FROM orders a",
     "SELECT count(*) AS n, extract(epoch FROM a.delay) AS x FROM orders a GROUP BY a.delay",
+    "SELECT count(*) AS n, lower(a.email) AS x FROM orders a GROUP BY a.email",
+    "SELECT a.id, b.id AS x FROM orders a JOIN customers b ON b.email = a.email",
+    "SELECT a.id FROM orders a WHERE a.email IN (SELECT b.email FROM customers b WHERE {other bool})",
+    "SELECT a.id, b.id AS x FROM orders a JOIN customers b ON {other long_column} {operator_literal} {long_column}",
+    "SELECT a.id FROM orders a WHERE {long_column} {operator_literal} "
+    "(SELECT max({other long_column}) FROM customers b)",
+    "SELECT a.ref, sum({long}) AS x FROM orders a GROUP BY a.ref HAVING sum({long}) > {long_literal}",
+    "SELECT a.ref, sum({long_column}) AS x FROM orders a GROUP BY a.ref ORDER BY x, a.ref LIMIT {count_literal}",
+    "SELECT k, count(*) AS n, sum(v) AS x FROM (SELECT DISTINCT {long}, {long_column} FROM orders a) t (k, v) "
+    "GROUP BY k",
     # The bound is far from every generated day, so the two clocks need not agree.
     "SELECT a.id FROM orders a WHERE a.at >= date_trunc('month', now()) - interval '45 years' AND {bool}"]
 STATEMENTS = [
     *VIEWS,
     "SELECT a.id, {value} AS x FROM orders a ORDER BY {order}, {order}, a.id",
     "SELECT a.id, rank() OVER (ORDER BY {order}) AS x, sum({decimal}) OVER (ORDER BY a.id) AS y FROM orders a",
+    "SELECT a.id, sum({long}) OVER (ORDER BY a.id ROWS 2 PRECEDING) AS x, max({long}) OVER (PARTITION BY a.email) AS y "
+    "FROM orders a",
     "SELECT a.id, (SELECT b.qty FROM customers b WHERE b.id = a.ref) AS x FROM orders a ORDER BY x, a.id"]
 
 
@@ -183,5 +213,7 @@ class Generator:
             if self.rng.random() < 0.8:
                 return self._expression(f"{kind}_column", qualifier, 0)
             literal = PREFIXES.get(kind, "") + self.rng.choice(LITERALS[kind])
+            if kind == "long":
+                return f"'{literal.strip('()')}'::numeric"
             return f"({literal})::{'float8' if kind == 'double' else 'text'}" if kind in ("double", "text") else literal
         return self._expand(self.rng.choice(FORMS[kind]), qualifier, depth - is_type)

@@ -1,4 +1,4 @@
-"""SQL uses the columns that a source declares: decimals are exact, and differences from the database cause warnings."""
+"""SQL uses the columns that a source declares: decimals are exact, and text is compared as in the database."""
 
 import json
 import random
@@ -137,7 +137,7 @@ def test_money_equals_pythons_decimals(server, tmp_path):
     until(copied, accept=lambda found: found == each)
 
 
-def test_a_paid_invoice_is_not_open_and_long_results_cause_a_warning(server, tmp_path):
+def test_a_paid_invoice_is_not_open(server, tmp_path):
     log = capture(server, tmp_path, invoices={"total": scale(2)}, payments={"invoice": INTEGER, "amount": scale(2)})
     load(server, log, invoices=[{"total": 30.3}, {"total": 7}],
          payments=[{"invoice": 0, "amount": 10.1}, {"invoice": 0, "amount": 20.2}, {"invoice": 1, "amount": 6.99}])
@@ -165,13 +165,73 @@ def test_a_paid_invoice_is_not_open_and_long_results_cause_a_warning(server, tmp
     windowed = run(server, "SELECT sum(amount) AS paid, sum(DISTINCT amount) - max(amount) AS rest "
                    "FROM payments$history WHERE invoice = 0", window={"size": "1000d"})
     assert (windowed["rows"], windowed["warnings"]) == ([[30.3, 10.1]], [])
-    for sql in ["SELECT total * 1234567.891 * 1234567.891 FROM invoices",
-                "SELECT sum(total + 9000000000000.01) FROM invoices"]:
-        assert "15 significant digits" in run(server, sql)["warnings"][0]
 
     server.create("plain")
     append(server, "plain", [{"a": 10.1, "b": 20.2}])
     assert run(server, "SELECT a + b FROM plain")["rows"] == [[30.3]]
+
+
+def test_long_decimals_keep_their_digits_through_parameters_windows_and_views_of_views(server):
+    def digits(method, path, body=None):
+        response = server.request(method, path, body)
+        assert response.status == 200 and not response.json.get("warnings"), response
+        return json.loads(response.body, parse_float=Decimal)
+
+    def values(sql, params="[]", more=""):
+        return digits("POST", "/v1/sql", f'{{"sql":"{sql}","params":{params}{more}}}'.encode())["rows"]
+
+    low, high = Decimal("1234567.123456789012345678"), Decimal("1234567.123456789012345679")
+    server.create("transfers", {"columns": {"wallet": "text", "amount": "numeric(38,18)"}})
+    server.create("plain")
+    for stream in "transfers", "plain":
+        for wallet, amount in ("a", low), ("b", high), ("a", low), ("b", low):
+            body = f'{{"wallet":"{wallet}","amount":{amount}}}'.encode()
+            assert server.request("POST", f"/v1/streams/{stream}/records", body).status == 200
+    balances = "SELECT wallet, sum(amount) AS total, max(amount) AS most FROM transfers GROUP BY wallet"
+    create(server, "views", "balances", balances)
+    create(server, "views", "richest", "SELECT wallet, total * 2 AS twice FROM balances ORDER BY total DESC LIMIT 1")
+    create(server, "views", "amounts", "SELECT amount, count(*) AS n FROM transfers GROUP BY amount")
+    server.kill()
+    server.start()
+    expected = [["a", 2 * low, low], ["b", low + high, high]]
+    assert values("SELECT wallet, total, most FROM balances ORDER BY total") == expected
+    assert values(balances, more=',"window":{"size":"1000d"}') == expected
+    assert values("SELECT wallet, twice FROM richest") == [["b", 2 * (low + high)]]
+    assert sorted(rows(server, "amounts")) == [str(low), str(high)]
+    for parameter in high, f'"{high}"':
+        assert values("SELECT n FROM amounts WHERE amount = $1", f"[{parameter}]") == [[1]]
+        assert values("SELECT wallet, amount - $1 FROM transfers WHERE amount >= $1", f"[{parameter}]") == [["b", 0]]
+    assert values("SELECT sum(CAST(_value->'amount' AS numeric)) FROM plain") == [[3 * low + high]]
+    for sql, advice in [("SELECT amount * amount FROM transfers", "38 digits"),
+                        ("SELECT mod(amount, 7) FROM transfers", "Round it")]:
+        response = server.request("POST", "/v1/sql", {"sql": sql})
+        assert response.status == 422 and advice in response.json["detail"], response
+
+
+def test_an_integer_is_not_compared_with_text_that_has_a_fraction(server):
+    server.create("t", {"columns": {"account": "integer"}})
+    append(server, "t", [{"account": 7}])
+    assert run(server, "SELECT account FROM t WHERE account = $1 AND account = '7'", params=["7"])["rows"] == [[7]]
+    for condition, params in ("account = '7.0'", []), ("account = $1", ["7.0"]):
+        response = server.request("POST", "/v1/sql", {"sql": f"SELECT * FROM t WHERE {condition}", "params": params})
+        assert response.status == 422 and "integer" in response.json["detail"], response
+    response = server.request("PUT", "/v1/queries/q", {"sql": "SELECT * FROM t", "into": "out", "key": "acount"})
+    assert response.status == 422 and "acount" in response.json["detail"], response
+    create(server, "queries", "q", "SELECT * FROM t", into="out", key="account")
+
+
+def test_a_join_of_text_with_the_same_number_fails_until_the_row_is_corrected(server):
+    for table in "users", "orders":
+        server.create(table, {"table": True})
+    append(server, "users", [{"id": 5}], key="id")
+    append(server, "orders", [{"id": 1, "user": 5}], key="id")
+    create(server, "views", "v", "SELECT count(*) AS n FROM orders o JOIN users u ON u.id = o.user")
+    assert rows(server, "v") == {"[]": {"n": 1}}
+    append(server, "orders", [{"id": 2, "user": "5"}], key="id")
+    assert server.get("/v1/views/v/rows").status == 409
+    assert b"CAST" in server.get("/v1/views/v").body
+    append(server, "orders", [{"id": 2, "user": 5}], key="id")
+    assert rows(server, "v") == {"[]": {"n": 2}}
 
 
 def test_a_view_that_is_older_than_the_declaration_is_exact_or_has_a_problem(server, tmp_path):
@@ -258,20 +318,26 @@ def test_a_view_stops_at_a_changed_column_and_loses_nothing(server, tmp_path, ev
     wait_for_no_problems(server, "v")
 
 
-def test_comparing_with_case_causes_a_warning_if_the_source_ignores_it(server, tmp_path):
+def test_text_is_compared_without_case_if_the_source_ignores_it(server, tmp_path):
     log = capture(server, tmp_path, t={"email": {"type": "string", "millrace": {"ignores_case": True}}})
-    load(server, log, t=[{"email": "A@b"}])
-    for sql in ["SELECT id FROM t WHERE email = 'a@b'", "SELECT id FROM t WHERE email IN ('a@b', 'c')",
-                "SELECT email AS e, count(*) FROM t GROUP BY e", "SELECT count(DISTINCT email) FROM t",
-                "SELECT a.id FROM t a JOIN t b USING (email)",
-                "SELECT a.id FROM t a JOIN t b ON a.email = lower(b.email)"]:
-        assert "lower(email)" in run(server, sql)["warnings"][0], sql
-    for sql in ["SELECT email FROM t WHERE email IS NOT NULL AND email <> ''",
-                "SELECT id FROM t WHERE lower(email) = 'a@b'",
-                "SELECT id FROM t WHERE email = 'a@b' COLLATE NOCASE", "SELECT count(*) FROM t GROUP BY upper(email)"]:
-        assert run(server, sql)["warnings"] == [], sql
+    load(server, log, t=[{"email": "A@b"}, {"email": "a@B"}])
+    for sql, right in [
+        ("SELECT count(*) FROM t WHERE email = 'a@b'", 2), ("SELECT count(*) FROM t WHERE email IN ('a@b', 'c')", 2),
+        ("SELECT count(*) FROM (SELECT email AS e FROM t GROUP BY 1)", 1), ("SELECT count(DISTINCT email) FROM t", 1),
+        ("SELECT count(*) FROM (SELECT DISTINCT email FROM t)", 1),
+        ("SELECT count(*) FROM t a JOIN t b ON a.email = lower(b.email)", 4),
+        ("SELECT count(*) FROM t WHERE email IS NOT NULL AND email <> ''", 2),
+        ("SELECT count(*) FROM t WHERE email = 'a@b' COLLATE NOCASE", 2),
+        ("SELECT count(*) FROM t WHERE email::text = 'A@b'", 1),
+    ]:
+        result = run(server, sql)
+        assert (result["rows"], result["warnings"]) == ([[right]], []), sql
+    for sql in "SELECT a.id FROM t a JOIN t b USING (email)", "SELECT email FROM t UNION SELECT email FROM t":
+        response = server.request("POST", "/v1/sql", {"sql": sql})
+        assert response.status == 422 and "lower(email)" in response.json["detail"], response
     create(server, "views", "counts", "SELECT email, count(*) AS n FROM t GROUP BY email")
-    wait_for(server, "/v1/views/counts", lambda view: "lower(email)" in " ".join(view["warnings"]))
+    assert rows(server, "counts") == {"a@b": {"email": "A@b", "n": 2}}
+    assert server.get("/v1/views/counts").json["warnings"] == []
 
 
 def test_reading_change_records_as_events_causes_a_warning(server):

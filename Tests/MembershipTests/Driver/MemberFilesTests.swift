@@ -100,7 +100,7 @@ private let endpoint = Endpoint("[2001:db8::7]:7001")!
     var status = stat()
     #expect(stat(file.path, &status) == 0)
     #expect(status.st_mode & 0o777 == 0o600)
-    #expect(throws: KeyFileFault.system(operation: "open", code: EEXIST)) {
+    #expect(throws: KeyFileFault.system(operation: "create", code: EEXIST)) {
       try file.create(keyring)
     }
   }

@@ -25,6 +25,8 @@ final class Binder {
   let isTicket: Bool
   /// The columns that a grouped primary key determines.
   var dependentColumns: Set<ObjectIdentifier> = []
+  /// The results of subqueries that are compared without case.
+  var lowercasedResults: Set<ObjectIdentifier> = []
   /// The number of each `?`, if some form changes the order of expressions.
   private(set) var parameterNumbers: [Int: Int] = [:]
 
@@ -137,11 +139,15 @@ final class Binder {
       case .call: try bind(call: value)
       case .infix: try bind(operation: value)
       case .between, .membership: try bind(comparison: value)
+      case .conditional: bind(conditional: value)
       case .array: "json_array(\(value.children))"
       case .quantifier: throw error("Use = ANY (...) or <> ALL (...).", at: value)
       case .parameter: parameterNumbers[value.token].map { "?\(String($0))" }
       case .column where dependentColumns.contains(ObjectIdentifier(value)):
-        "first(\(source(value.range)))"
+        // SQLite would accept ungrouped columns beside a single `min`, and a view stores less for it than for `first`.
+        ignoresCase(value)
+          ? "coalesce(min(\(source(value.range))), max(\(source(value.range))))"
+          : "first(\(source(value.range)))"
       case .column: try bind(column: value)
       default: nil
       }
@@ -153,14 +159,14 @@ final class Binder {
       ? canonicalTime(whole, like: value) : whole
   }
 
-  /// Whether some of these times have the spelling of their source, and others that of a function.
+  /// Whether these times can have different spellings: that of their source, and those of functions.
   func mixesSpellings(_ values: [Expression]) -> Bool {
     let times = values.filter { $0.name != "null" }
     guard times.count > 1, case let type = types[times[0]],
       type == .timestamp || type == .timestamptz,
       times.allSatisfy({ types[$0] == type })
     else { return false }
-    return times.contains(where: hasStoredSpelling)
+    return (type == .timestamp || times.contains(where: hasStoredSpelling))
       && times.contains { types.column(of: $0) == nil }
   }
 

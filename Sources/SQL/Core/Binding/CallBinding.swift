@@ -82,8 +82,8 @@ extension Binder {
 
   /// Returns a value that SQLite converts to the same text as PostgreSQL.
   func asText(_ value: Expression) -> Fragment {
-    if let scale = types.column(of: value)?.scale, (1...15).contains(scale) {
-      return "CASE WHEN \(value) IS NOT NULL THEN printf('%.\(String(scale))f', \(value)) END"
+    if let scale = types.column(of: value)?.scale {
+      return "decimal_text(\(value), \(String(scale == DeclaredColumn.anyScale ? 0 : scale)))"
     }
     return switch types[value] {
     case .boolean: "CASE \(value) WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
@@ -123,6 +123,16 @@ extension Binder {
       }
       return try aggregate(
         "\(call.name)_by(\(first), \(try sortKey(first, as: types[first])))", like: call)
+    case "min" where isDeclaredText(first), "max" where isDeclaredText(first):
+      guard arguments.count == 1 else { return nil }
+      if ignoresCase(first), call.window == nil {
+        return try aggregate("\(call.name)_by(\(first), \(textKey(folded(first))))", like: call)
+      }
+      let keyed = source(
+        call.range, with: try [(first.range, textKey("\(first)"))] + clauses(of: call))
+      return "text_slice(\(keyed), 2)"
+    case "count" where ignoresCase(first):
+      return source(call.range, with: try [(first.range, folded(first))] + clauses(of: call))
     case "length" where types[first] == .paddedText,
       "char_length" where types[first] == .paddedText:
       return "length(\(asText(first)))"
@@ -130,10 +140,13 @@ extension Binder {
       return source(
         call.range, with: arguments.map { ($0.range, types[$0] == .number ? asText($0) : "\($0)") })
     case "greatest", "least":
-      guard !arguments.contains(where: { types[$0].needsSortKey }) else {
+      guard !arguments.contains(where: { types[$0].needsSortKey || ignoresCase($0) }) else {
         throw error("\(call.name)() does not support this type. Use CASE.", at: call)
       }
-      return nil
+      guard arguments.contains(where: isDeclaredText),
+        arguments.allSatisfy({ isDeclaredText($0) || literal($0) != nil })
+      else { return nil }
+      return "text_slice(\(call.name)(\(arguments.map { textKey("\($0)") })), 2)"
     case _ where ["sum", "avg", "count"].contains(call.name) && types[first] == .interval:
       return source(call.range, with: try [(first.range, milliseconds(first))] + clauses(of: call))
     case "first" where spansShards(call.select), "last" where spansShards(call.select):
@@ -241,7 +254,7 @@ extension Binder {
     if order.isEmpty, call.name.contains("group") { return nil }
     // Without an order, PostgreSQL sorts the values of DISTINCT.
     let isDistinct = tokens[call.token + 2].syntax == "distinct"
-    var keys: [Fragment] = isDistinct && order.isEmpty ? ["\(arguments[0])"] : []
+    var keys: [Fragment] = isDistinct && order.isEmpty ? [folded(arguments[0])] : []
     var flags = (isDistinct ? "u" : "-") + (keys.isEmpty ? "" : "a")
     for term in order {
       keys.append(try sortKey(term.expression, as: types[term.expression]))

@@ -33,6 +33,12 @@ final class ExpressionTypes {
   }
 
   private static let depthMax = 100
+  private static let textFunctions = StatementOutline.words(
+    """
+    btrim concat concat_ws left lower ltrim replace right rtrim split_part substr substring trim \
+    upper
+    """
+  )
 
   let names: NameResolver
   private let tables: Tables
@@ -145,8 +151,17 @@ final class ExpressionTypes {
       let type = common(call.children)
       return type.isInterval ? .duration : call.name == "sum" && type.isNumeric ? type : .unknown
     case "bool_and", "bool_or", "every": return .boolean
+    case "abs", "ceil", "ceiling", "floor", "round", "trunc":
+      return call.children.first.map { self[$0] } == .number ? .number : .unknown
+    case "to_char": return .text
+    case _ where Self.textFunctions.contains(call.name): return text(from: call)
     default: return .unknown
     }
+  }
+
+  /// Text that is computed only from undeclared fields can still be a time.
+  private func text(from value: Expression) -> SQLType {
+    value.children.contains { self[$0] == .text } ? .text : .unknown
   }
 
   private func infer(operation: Expression) -> SQLType {
@@ -164,6 +179,7 @@ final class ExpressionTypes {
         ? .date : left.isTime || right.isTime ? .unknown : numeric(operation.children)
     case "*", "/":
       return left.isInterval || right.isInterval ? .duration : numeric(operation.children)
+    case "||": return text(from: operation)
     case "and", "or", "like", "ilike", "~": return .boolean
     default: return operation.isComparison ? .boolean : .unknown
     }

@@ -8,7 +8,8 @@ extension Binder {
     let isNegated = ["not", "!"].contains(tokens[operation.token - 1].syntax)
     func test(_ call: Fragment) -> Fragment { isNegated ? "(NOT \(call))" : call }
     switch operation.name {
-    case "like", "ilike": return test("text_\(operation.name)(\(operation.children))")
+    case "like", "ilike":
+      return test("text_\(ignoresCase(left) ? "ilike" : operation.name)(\(operation.children))")
     case "~":
       guard tokens[operation.token + 1].syntax != "~" else {
         throw error("Write LIKE or ILIKE instead of ~~.", at: operation)
@@ -64,7 +65,7 @@ extension Binder {
     case .paddedText: return "rtrim(\(value))"
     case .unordered(let name):
       throw error("Values of the type \(name) cannot be ordered. Cast them to text.", at: value)
-    default: return "\(value)"
+    default: return isDeclaredText(value) ? textKey(folded(value)) : "\(value)"
     }
   }
 
@@ -74,6 +75,7 @@ extension Binder {
     let known = operands.map { types[$0] }.filter { $0 != .unknown }
     let deciding = known.first { $0.needsSortKey || [.timestamp, .timestamptz].contains($0) }
     try checkTypes(of: comparison)
+    if deciding == nil, let bound = bind(textComparison: comparison) { return bound }
     guard comparison.query == nil, let type = deciding ?? known.first else { return nil }
     var needsKeys = type.needsSortKey
     switch type {
@@ -119,11 +121,12 @@ extension Binder {
       case .date: return "date(\(value))"
       case .timestamp, .timestamptz: return "cast_time(\(value), 'timestamptz')"
       case .boolean: return "cast_boolean(\(value))"
-      case .integer where value.kind == .parameter, .number where value.kind == .parameter:
-        return "(\(value) + 0)"
+      case .integer where value.kind == .parameter: return "cast_whole(\(value))"
+      case .number where value.kind == .parameter: return "CAST(\(value) AS numeric)"
       default: break
       }
     }
+    if type == .number, let exact = longLiteral(value) { return exact }
     guard let text = literal(value) else {
       let inner = value.withoutParentheses
       if inner.kind == .cast, types.target(of: inner) == .interval,
@@ -144,6 +147,9 @@ extension Binder {
       guard Array(text.utf8).withUnsafeBytes(JSONNumber.isSpelled) else {
         throw error("\(text.sqlLiteral) is compared with a number, but is not one.", at: value)
       }
+      guard type != .integer || Int128(text.filter { $0 != " " }) != nil else {
+        throw error("\(text.sqlLiteral) is compared with an integer, but is not one.", at: value)
+      }
       return UInt64(text) == nil ? "(\(text))" : "\(text)"
     case .uuid:
       guard Array("\"\(text.asciiLowercased)\"".utf8).withUnsafeBytes(FieldType.uuid.accepts) else {
@@ -155,12 +161,36 @@ extension Binder {
     }
   }
 
+  /// Returns a cast that keeps the digits of a constant which a real would round.
+  private func longLiteral(_ value: Expression) -> Fragment? {
+    var inner = value.withoutParentheses
+    let sign = inner.kind == .prefix && inner.name == "-" ? "-" : ""
+    if !sign.isEmpty { inner = inner.children[0].withoutParentheses }
+    guard inner.kind == .literal, case let text = sign + tokens[inner.token].text,
+      Int64(text) == nil,
+      let digits = DecimalDigits(text.utf8), case .json = digits.owned,
+      !text.asciiLowercased.contains("e")
+    else { return nil }
+    return "CAST(\(text.sqlLiteral) AS numeric)"
+  }
+
+  /// An operand of arithmetic, as the type of `other` needs it.
+  private func operand(_ value: Expression, beside other: Expression) -> Hole {
+    let isDecimal = types[other] == .number && !isTicket
+    let isParameter = value.kind == .parameter && types.column(of: other)?.mayBeLong == true
+    let exact: Fragment? = isParameter ? "CAST(\(value) AS numeric)" : longLiteral(value)
+    return (value.range, (isDecimal ? exact : nil) ?? milliseconds(value))
+  }
+
   private func bind(quantified comparison: Expression) throws(SQLError) -> Fragment? {
     let (subject, quantifier) = (comparison.children[0], comparison.children[1])
     let isAll = quantifier.name == "all"
     guard isAll ? ["<>", "!="].contains(comparison.name) : comparison.isEquality else { return nil }
     let keyword = isAll ? "NOT IN" : "IN"
-    if let query = quantifier.query { return "\(subject) \(keyword) (\(query))" }
+    if let query = quantifier.query {
+      let isFolded = foldCase(of: [subject], and: query)
+      return "\(isFolded ? lowercased(subject) : "\(subject)") \(keyword) (\(query))"
+    }
     var array = quantifier.children[0].withoutParentheses
     if array.kind == .cast, tokens[array.typeTokens.upperBound - 1].text.isEmpty {
       array = array.children[0].withoutParentheses
@@ -168,15 +198,17 @@ extension Binder {
     let items: [Fragment]
     if array.kind == .array {
       items = try array.children.map { item throws(SQLError) in
-        try constant(item, as: types[subject])
+        ignoresCase(subject) ? lowercased(item) : try constant(item, as: types[subject])
       }
     } else if literal(array) != nil {
       throw error("Write the array as ARRAY['a', 'b'] or ARRAY[1, 2].", at: array)
     } else {
-      let test: Fragment = "(\(subject)) \(keyword) (SELECT value FROM json_each(\(array)))"
+      let element = ignoresCase(subject) ? "unicode_lower(value)" : "value"
+      let test: Fragment =
+        "(\(folded(subject))) \(keyword) (SELECT \(element) FROM json_each(\(array)))"
       return "CASE WHEN (\(array)) IS NOT NULL THEN \(test) END"
     }
-    return "\(subject) \(keyword) (\(items))"
+    return "\(folded(subject)) \(keyword) (\(items))"
   }
 
   // MARK: Arithmetic
@@ -190,10 +222,10 @@ extension Binder {
     let (left, right) = (product.children[0], product.children[1])
     // JSON can spell a whole numeric like an integer, and the sum of a bigint column is a numeric too.
     let hasFraction = types[product] == .number || isSumOfBigints(left)
-    let dividend: Fragment =
-      product.name == "/" && hasFraction ? "CAST(\(left) AS NUMERIC)" : milliseconds(left)
-    return source(
-      product.range, with: [(left.range, dividend), (right.range, milliseconds(right))])
+    let dividend: Hole =
+      product.name == "/" && hasFraction
+      ? (left.range, "CAST(\(left) AS NUMERIC)") : operand(left, beside: right)
+    return source(product.range, with: [dividend, operand(right, beside: left)])
   }
 
   private func isSumOfBigints(_ value: Expression) -> Bool {
@@ -238,6 +270,9 @@ extension Binder {
     }
     if types[time] == .date, types.isWhole(span) {
       return "date(add_interval(\(time), '1 day', \(sum.name)(\(span))))"
+    }
+    if types[sum] == .number {
+      return source(sum.range, with: [operand(time, beside: span), operand(span, beside: time)])
     }
     guard let shift = try shift(span) else { return nil }
     let isClock = tokens[time.withoutParentheses.token].syntax == "current_timestamp"

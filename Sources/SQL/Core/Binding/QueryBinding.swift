@@ -8,10 +8,10 @@ extension Binder {
     if let last = query.limitTokens.last {
       all.append((query.limitTokens.lowerBound...last, limits(of: query)))
     }
-    // Equal intervals can have different spellings, such as '1 day' and '24:00:00'.
     if case let select = query.selects[0], query.selects.count == 1, select.isDistinct,
       select.distinctTerms.isEmpty, case let values = select.results.compactMap(\.expression),
-      values.count == select.results.count, values.contains(where: { types[$0] == .interval })
+      values.count == select.results.count, values.contains(where: hasManySpellings),
+      !values.contains(where: { lowercasedResults.contains(ObjectIdentifier($0)) })
     {
       select.distinctTerms = values
     }
@@ -25,7 +25,8 @@ extension Binder {
   }
 
   func holes(of window: Window) throws(SQLError) -> [Hole] {
-    try holes(window.partition) + holes(window.order, canNameResults: false)
+    try window.partition.map { ($0.range, equalityKey($0)) }
+      + holes(window.order, canNameResults: false)
   }
 
   /// SQLite applies the operators from left to right, while `INTERSECT` should come first.
@@ -58,7 +59,8 @@ extension Binder {
         let arms = select.query.selects.compactMap { $0.results.dropFirst(index).first?.expression }
         let bound: Fragment =
           value.name != "null" && mixesSpellings(arms)
-          ? canonicalTime("\(value)", like: value) : "\(value)"
+          ? canonicalTime("\(value)", like: value)
+          : lowercasedResults.contains(ObjectIdentifier(value)) ? lowercased(value) : "\(value)"
         let parts: [Fragment.Part] =
           result.nameToken != nil
           ? bound.parts : [.resultStart] + bound.parts + [.resultEnd(name: name(of: result, value))]
@@ -72,9 +74,9 @@ extension Binder {
     var all = holes(conditions.compactMap { $0 } + select.groupConditions + select.rows)
     all += select.groupTerms.map { term in
       let value = names.expression(ofTerm: term)
-      return (
-        term.range, isIntervalColumn(value) ? "interval_ms(\(source(value.range)))" : "\(term)"
-      )
+      guard isSpelledColumn(value) else { return (term.range, "\(term)") }
+      let function = ignoresCase(value) ? "unicode_lower" : "interval_ms"
+      return (term.range, "\(function)(\(source(value.range)))")
     }
     try checkJoinColumns(of: select)
     // SQLite would join the tables before the comma first.
@@ -106,29 +108,38 @@ extension Binder {
     return all
   }
 
-  private func isIntervalColumn(_ value: Expression) -> Bool {
-    value.kind == .column && types[value] == .interval
+  /// Whether equal values can differ in their text, as '1 day' and '24:00:00' do.
+  private func hasManySpellings(_ value: Expression) -> Bool {
+    types[value] == .interval || ignoresCase(value)
   }
 
-  /// Finds the ungrouped columns of each table whose whole primary key is in `GROUP BY`, and the intervals, which are
-  /// grouped by their length.
+  private func isSpelledColumn(_ value: Expression) -> Bool {
+    value.kind == .column && hasManySpellings(value)
+  }
+
+  func equalityKey(_ value: Expression) -> Fragment {
+    ignoresCase(value) ? lowercased(value) : milliseconds(value)
+  }
+
+  /// Finds the ungrouped columns of each table whose whole primary key is in `GROUP BY`, and the grouped columns
+  /// whose values have many spellings.
   private func findDependentColumns(of select: Select) {
     let terms = select.groupTerms.map { names.expression(ofTerm: $0).withoutParentheses }
     for item in select.sources where !terms.isEmpty {
       let own = terms.filter { names.source(of: $0) === item }
       let grouped = own.map { tokens[$0.token].text }
-      let intervals = own.filter(isIntervalColumn).map { tokens[$0.token].text }
+      let spelled = own.filter(isSpelledColumn).map { tokens[$0.token].text }
       let key = types.table(of: item)?.columns.filter(\.isKey) ?? []
       let hasKey = !key.isEmpty && key.allSatisfy { grouped.contains($0.name) }
       var pending = select.outputs.filter {
         names.expression(ofTerm: $0) === $0 || $0.clause != .orderBy
       }
-      while hasKey || !intervals.isEmpty, let value = pending.popLast() {
+      while hasKey || !spelled.isEmpty, let value = pending.popLast() {
         guard !value.isAggregate, value.kind == .column || !terms.contains(where: { $0 === value })
         else { continue }
         pending += value.parts
         guard names.source(of: value) === item, case let name = tokens[value.token].text,
-          intervals.contains(name) || hasKey && !grouped.contains(name)
+          spelled.contains(name) || hasKey && !grouped.contains(name)
         else { continue }
         dependentColumns.insert(ObjectIdentifier(value))
       }
@@ -147,6 +158,8 @@ extension Binder {
           throw error("Sort this column outside the UNION, in a SELECT around it.", at: written)
         }
         key = try sortKey(value, as: types[value])
+      } else if isDeclaredText(value), !canNameResults || written.select.query.selects.count == 1 {
+        key = try sortKey(value, as: .text)
       }
       return (written.range.lowerBound...term.end, sorting(key, by: term, value))
     }
@@ -213,7 +226,7 @@ extension Binder {
       ranking.append(sorting(key, by: term, value))
       order.append(sorting("_order\(String(index))", by: term, value))
     }
-    let partition = select.distinctTerms.map { milliseconds(names.expression(ofTerm: $0)) }
+    let partition = select.distinctTerms.map { equalityKey(names.expression(ofTerm: $0)) }
     let sorted: [Fragment] = [ranking, order].map { $0.isEmpty ? "" : " ORDER BY \($0)" }
     inner.append("row_number() OVER (PARTITION BY \(partition)\(sorted[0])) AS _rank")
     let rows = source(

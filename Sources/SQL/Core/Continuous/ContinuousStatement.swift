@@ -56,6 +56,7 @@ package final class ContinuousStatement {
     let isWhole = presence != nil
     let text = try Self.checkedText(of: definition, isDeterministic: !isWhole)
     parameters = try StatementParameters(json: definition.parameters)
+    let isNew = definition.bound == nil
     var definition = definition
     var bound = definition.bound ?? BoundStatement(sql: String(decoding: text.bytes, as: UTF8.self))
     bound.resultSchema = bound.resultSchema ?? text.resultSchema
@@ -67,7 +68,6 @@ package final class ContinuousStatement {
     definition.tables += unjoined.intersection(definition.views).filter {
       !text.outline.commonTables.contains($0.asciiLowercased)
     }
-    self.definition = definition
     isOverTables =
       definition.kind != .query && !usesEventTime && !unjoined.isDisjoint(with: definition.tables)
     let catalog = TableCatalog(definition, isOverTables: isOverTables || isWhole)
@@ -79,6 +79,8 @@ package final class ContinuousStatement {
       isRepeated: true,
       openStream: { name in definition.declaredTables.first { $0.name == name }?.columns ?? [] })
     self.compiled = compiled
+    if isNew { definition.bound?.resultSchema = compiled.markingDecimals(in: bound.resultSchema) }
+    self.definition = definition
     try parameters.bind(to: compiled, reserved: definition.window == nil ? [] : ["start", "end"])
     inputs = try Self.inputs(
       of: definition, text: text, tables: Set(catalog.tables.keys),

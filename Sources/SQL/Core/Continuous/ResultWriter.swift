@@ -45,8 +45,19 @@ final class QueryOutputWriter {
     self.statement = run ?? derived?.statement ?? statement.compiled
     self.encoder = derived?.encoder ?? encoder
     keyName = statement.definition.key.map { Array($0.utf8) }
+    // The columns of `*` are known if a new statement's inputs have no others.
+    let schema = statement.compiled.text.resultSchema.flatMap { try? JSONValue.parse($0) }
+    let isClosed =
+      statement.definition.knownTables.filter { table in
+        statement.inputs.contains { $0.table == table.name } && table.isComplete
+      }.count == statement.inputs.count
     guard let name = statement.definition.key,
-      !encoder.columns.contains(where: { $0.isStar || $0.name.utf8.elementsEqual(name.utf8) })
+      !encoder.columns.contains(where: {
+        $0.isStar
+          ? !isClosed || name.hasPrefix(DeclaredColumn.changeFieldPrefix)
+            || schema.map { $0["properties"]?[name] != nil } != false
+          : $0.name.utf8.elementsEqual(name.utf8)
+      })
     else { return }
     throw SQLError(
       .invalid,

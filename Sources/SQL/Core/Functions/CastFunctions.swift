@@ -5,6 +5,12 @@ import Wire
 enum CastFunctions {
   static let all = [
     SQLFunction("cast_integer", 1) { FunctionCall.run($0, $1, $2, CastFunctions.integer) },
+    // Converts only text, so that an integer can be compared with any number.
+    SQLFunction("cast_whole", 1) {
+      FunctionCall.run($0, $1, $2) { call throws(SQLError) in
+        if case .text = call[0] { try CastFunctions.integer(call) } else { call.finish(call[0]) }
+      }
+    },
     SQLFunction("cast_boolean", 1) { FunctionCall.run($0, $1, $2, CastFunctions.boolean) },
     SQLFunction("castable", 2) { FunctionCall.run($0, $1, $2, CastFunctions.castable) },
     SQLFunction("enum_position", 2) { FunctionCall.run($0, $1, $2, CastFunctions.position) },

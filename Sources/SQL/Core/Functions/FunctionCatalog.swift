@@ -7,8 +7,10 @@ enum FunctionCatalog {
   private static let own =
     JSONFunctions.all + TextFunctions.all + TimeFunctions.all + DateFunctions.all
     + RegexFunctions.all + NumberFunctions.scalars + RewriteFunctions.all + DecimalFunctions.all
-    + CastFunctions.all + UnicodeFunctions.all + CalendarFunctions.all + ownAggregates
-  private static let ownAggregates = AggregateFunctions.all + NumberFunctions.aggregates
+    + LongDecimalFunctions.all + CastFunctions.all + UnicodeFunctions.all + CalendarFunctions.all
+    + ownAggregates
+  private static let ownAggregates =
+    AggregateFunctions.all + NumberFunctions.aggregates + [DecimalSum.function]
 
   private static let builtInScalars = StatementOutline.words(
     """

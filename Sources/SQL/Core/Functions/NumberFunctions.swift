@@ -59,7 +59,8 @@ private func compute(
     let isExact = call.connection.isExact
     for argument in call.arguments {
       if isExact { try call.connection.requireNumber(argument) }
-      guard sqlite3_value_numeric_type(argument) <= SQLITE_FLOAT else { return }
+      let type = sqlite3_value_numeric_type(argument)
+      guard type <= SQLITE_FLOAT || isExact && type == SQLITE_BLOB else { return }
     }
     let result = function(
       sqlite3_value_double(call.arguments[0]), sqlite3_value_double(call.arguments[call.count - 1]))

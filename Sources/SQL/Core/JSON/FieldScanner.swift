@@ -24,6 +24,8 @@ struct FieldScanner {
     var types: Types = []
     /// Whether the statement read text from the field, instead of only scanning a record that has some.
     var hasReadText = false
+    /// Whether the field is a declared decimal that can be long.
+    var mayBeLong = false
     /// The union of `TimeText.spelling` over the sampled records.
     var timeSpellings: UInt64 = 0
   }

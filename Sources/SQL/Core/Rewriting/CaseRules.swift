@@ -1,9 +1,9 @@
-// Warns where a statement compares text with case that its source compares without.
+// Finds the comparisons of text that ignore case in its source, but that the binder has left as they are.
 import Wire
 
 extension StatementRewriter {
   func checkCase(of select: Select) {
-    guard declaredColumns.contains(where: \.ignoresCase) else { return }
+    guard !connection.isTicket, declaredColumns.contains(where: \.ignoresCase) else { return }
     var grouped = select.groupTerms.map(names.expression(ofTerm:))
     grouped += select.windows.flatMap(\.definition.partition)
     if select.isDistinct || select.query.hasSetOperation {
@@ -18,10 +18,12 @@ extension StatementRewriter {
         checkCase(ofCompared: comparedOperands(of: part))
       }
     }
-    for expression in grouped { warnIfCaseIsIgnored(names.origin(of: expression)) }
-    for name in select.joinColumnTokens.map({ tokens[$0].text }) {
-      select.sources.compactMap { names.origin(ofColumn: name, in: $0) }.forEach(
-        warnIfCaseIsIgnored)
+    for value in grouped { rejectIfCaseIsIgnored(names.origin(of: value), at: value.token) }
+    for token in select.joinColumnTokens {
+      for origin in select.sources.compactMap({ names.origin(ofColumn: tokens[token].text, in: $0) }
+      ) {
+        rejectIfCaseIsIgnored(origin, at: token)
+      }
     }
   }
 
@@ -45,7 +47,7 @@ extension StatementRewriter {
     for operand in operands {
       let inner = operand.withoutParentheses
       for value in inner.kind == .row ? inner.children : [inner] {
-        warnIfCaseIsIgnored(names.origin(of: value))
+        rejectIfCaseIsIgnored(names.origin(of: value), at: value.token)
       }
     }
   }
@@ -55,11 +57,11 @@ extension StatementRewriter {
       && (operand.kind != .literal || tokens[operand.token].text.contains(where: \.isLetter))
   }
 
-  private func warnIfCaseIsIgnored(_ origin: NameResolver.Origin) {
+  private func rejectIfCaseIsIgnored(_ origin: NameResolver.Origin, at token: Int) {
     guard let column = declaredColumns.column(at: origin, names), column.ignoresCase else { return }
-    checks.notes.insert(
-      "The source database ignores case in the column \(column.name), but this statement treats "
-        + "'a' and 'A' as different. Use lower(\(column.name)) in groups and on both sides of "
-        + "comparisons, or add COLLATE NOCASE to a comparison.")
+    noteMistake(
+      "The source database ignores case in the column \(column.name), but this part of the "
+        + "statement would treat 'a' and 'A' as different. Write lower(\(column.name)), or "
+        + "CAST(\(column.name) AS text) to compare it exactly.", atToken: token)
   }
 }

@@ -32,7 +32,8 @@ extension StatementRewriter {
     }
     let isReversed = isConstant(left) && !isConstant(right)
     if !comparison.isInequality {
-      rejectAmbiguity(of: isReversed ? right : left, [isReversed ? left : right], in: comparison)
+      let isSwapped = isReversed || first.kind == .column && first.name == "_key"
+      rejectAmbiguity(of: isSwapped ? right : left, [isSwapped ? left : right], in: comparison)
     }
     compare(
       isReversed ? right : left, with: [isReversed ? left : right],
@@ -102,12 +103,26 @@ extension StatementRewriter {
     _ expression: Expression, standingFor value: Expression? = nil, isQuiet: Bool = false
   ) -> Bool {
     let value = value ?? expression
+    let hasDeclaredText = value.contains {
+      declaredColumns.column(at: names.origin(of: $0), names).map(SQLType.init) == .text
+    }
     guard mayBeTimeText(value), !hasCollatedResult,
+      !(isQuiet && connection.isExact && hasDeclaredText),
       !expression.contains(where: { $0.kind == .collate })
     else { return false }
     let name = isQuiet ? TimeOrder.quietCollationName : TimeOrder.collationName
     edits.wrap(expression.range, "(", ") COLLATE \(name)")
+    collated.insert(ObjectIdentifier(expression))
     return true
+  }
+
+  /// SQLite would give the result of `CASE` or `iif` the collation that a rule has added to its condition.
+  func confineCollations(in choice: Expression) {
+    guard choice.kind == .conditional || choice.kind == .call && choice.name == "iif",
+      connection.isExact, mayBeTimeText(choice), !choice.contains(where: { $0.kind == .collate }),
+      choice.contains(where: { collated.contains(ObjectIdentifier($0)) })
+    else { return }
+    edits.wrap(choice.range, "(", ") COLLATE BINARY")
   }
 
   func compare(

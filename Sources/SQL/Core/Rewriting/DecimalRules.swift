@@ -40,16 +40,19 @@ extension StatementRewriter {
   func rewriteExactOperation(_ expression: Expression) {
     guard let operation = DecimalFunctions.Operation(symbol: expression.name) else { return }
     checkIsNotDate(expression)
-    let isDeclared = exactOperations.contains(ObjectIdentifier(expression))
+    let warns = !connection.isExact && exactOperations.contains(ObjectIdentifier(expression))
+    let result: DecimalFunctions.LongResult =
+      mayBeLong(expression) ? .exact : warns ? .roundedWithWarning : .rounded
     edits.replace(expression.token, with: ",")
     edits.wrap(
       expression.range, DecimalFunctions.compute + "(",
-      ", \(operation.rawValue), \(isDeclared ? "1" : "0"))", isInnermost: true)
+      ", \(operation.rawValue), \(result.rawValue))", isInnermost: true)
   }
 
-  /// Does nothing unless the call of `sum` or `total` adds decimals.
+  /// Does nothing unless the call of `sum` or `total` adds decimals in a format 1 view.
   func rewriteDecimalSum(_ call: Expression) {
-    guard let type = decimals?[call], type.isDeclared, let scale = type.scale else { return }
+    guard !connection.isExact, let type = decimals?[call], type.isDeclared, let scale = type.scale
+    else { return }
     scalesOfSums[call.token] = scale
     wrap(call.children[0], in: DecimalFunctions.toUnits, "\(scale)")
     edits.wrap(call.range, DecimalFunctions.fromUnits + "(", ", \(scale))", isInnermost: true)

@@ -8,10 +8,15 @@ import Wire
 final class GroupTable {
   enum Function: String {
     case count, sum, total, avg, min, max
+    case decimalSum = "decimal_sum"
 
-    /// The state is a count, a `Sum`, or a value of SQLite. Each starts as zero bytes.
+    /// The state is a count, a sum, or a value of SQLite. Each starts as zero bytes.
     fileprivate var stateWords: Int {
-      self == .count || self == .min || self == .max ? 1 : MemoryLayout<Sum>.stride / 8
+      switch self {
+      case .count, .min, .max: 1
+      case .sum, .total, .avg: MemoryLayout<Sum>.stride / 8
+      case .decimalSum: MemoryLayout<DecimalSum>.stride / 8
+      }
     }
   }
 
@@ -86,6 +91,8 @@ final class GroupTable {
       case .sum, .total, .avg:
         try call.connection.requireNumber(argument)
         state(Sum.self, of: bucket, distance).pointee.add(argument)
+      case .decimalSum:
+        try DecimalSum.add(argument, to: state(UInt64.self, of: bucket, distance), call)
       case .min, .max:
         let best = state(OpaquePointer?.self, of: bucket, distance)
         try choose(argument, highest: function == .max, over: &best.pointee, call)
@@ -102,6 +109,7 @@ final class GroupTable {
     switch function {
     case .count: call.finish(.integer(state(Int64.self, of: bucket, distance).pointee))
     case .sum: call.finish(try state(Sum.self, of: bucket, distance).pointee.sum)
+    case .decimalSum: DecimalSum.finish(call, with: state(UInt64.self, of: bucket, distance))
     case .total: call.finish(state(Sum.self, of: bucket, distance).pointee.total)
     case .avg: call.finish(state(Sum.self, of: bucket, distance).pointee.mean)
     case .min, .max:

@@ -56,7 +56,9 @@ extension StatementRewriter {
     let terms = select.groupTerms.map(names.expression(ofTerm:))
     var calls: [Expression] = []
     for output in select.outputs { output.forEach { if $0.isAggregate { calls.append($0) } } }
-    let functions = calls.compactMap { GroupTable.Function(rawValue: $0.name) }
+    let functions = calls.compactMap {
+      $0.name == "sum" && mayBeLong($0) ? .decimalSum : GroupTable.Function(rawValue: $0.name)
+    }
     let inputs = terms + calls.flatMap(\.children)
     guard select.sources.count == 1, names.stream(of: select.sources[0]) != nil, !terms.isEmpty,
       !calls.isEmpty,

@@ -94,7 +94,7 @@ extension StatementRewriter {
   }
 
   /// Like `NameResolver.expression(ofTerm:)`, but also finds a column of the subquery in `SELECT * FROM (…)`.
-  private func sortedValue(_ term: Expression) -> Expression {
+  func sortedValue(_ term: Expression) -> Expression {
     let select = term.select
     guard term.kind == .literal, let number = Int(term.name), select.sources.count == 1,
       select.results[0].expression == nil,
@@ -112,6 +112,7 @@ extension StatementRewriter {
     var tieBreaker: String?
     for term in terms {
       let value = isOfWindow ? term.expression : sortedValue(term.expression)
+      if mayBeLong(value) { continue }
       expect(.ordered, of: names.origin(of: value))
       collate(term.expression, standingFor: value)
       guard breaksTies, tieBreaker == nil, let source = appendTime(in: value) else { continue }

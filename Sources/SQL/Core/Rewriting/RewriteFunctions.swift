@@ -50,9 +50,14 @@ enum RewriteFunctions {
       FunctionCall.run($0, $1, $2, TicketFunctions.escape)
     },
     SQLFunction(sameType, 3) { FunctionCall.run($0, $1, $2, RewriteFunctions.requireType) },
-    SQLFunction(spelledNumber, 1) { context, _, arguments in
-      guard sqlite3_value_type(arguments?[0]) == SQLITE_TEXT else { return }
-      RewriteFunctions.number(spelledBy: SQLValue.bytes(of: arguments?[0]))?.setResult(of: context)
+    // Any other value gives NULL, or itself if there is a second argument.
+    SQLFunction(spelledNumber, 1, 2) { context, count, arguments in
+      if sqlite3_value_type(arguments?[0]) == SQLITE_TEXT,
+        let number = RewriteFunctions.number(spelledBy: SQLValue.bytes(of: arguments?[0]))
+      {
+        return number.setResult(of: context)
+      }
+      if count == 2 { sqlite3_result_value(context, arguments?[0]) }
     },
     SQLFunction(epochTime, 1) { FunctionCall.run($0, $1, $2, RewriteFunctions.scaleEpochTime) },
     SQLFunction(term, 2) { FunctionCall.run($0, $1, $2, RewriteFunctions.convertTerm) },

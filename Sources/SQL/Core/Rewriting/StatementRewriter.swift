@@ -15,7 +15,7 @@ package final class StatementRewriter {
   package let names: NameResolver
   package let kinds: ValueKinds
   let declaredColumns: DeclaredColumns
-  /// Nil unless a stream has a decimal column.
+  /// Nil unless the statement has decimals.
   package let decimals: DecimalTypes?
   let connection: SQLConnection
   /// Whether the statement is ad hoc, so that it runs once and reads stored streams.
@@ -27,14 +27,20 @@ package final class StatementRewriter {
   var probes: [ObjectIdentifier: ValueProbe] = [:]
   /// Whether a subquery may pass on a collation that the user chose, which no rule may override.
   private(set) var hasCollatedResult = false
+  /// The expressions that a rule has given a collation.
+  var collated: Set<ObjectIdentifier> = []
   /// The subqueries that must not be merged into the statement that reads them.
   var materialized: Set<ObjectIdentifier> = []
   /// The sources whose estimated size has been raised.
   var enlarged: Set<ObjectIdentifier> = []
   /// Whether a rule has added an aggregate that needs every row of its group.
   var hasAddedAggregate = false
-  /// The scale of each sum of decimals, by the token of its function's name.
+  /// In a format 1 view, the scale of each sum of decimals, by the token of its function's name.
   var scalesOfSums: [Int: Int] = [:]
+  /// Which arguments of an aggregate may be long decimals, by the token of its name.
+  var longAggregates: [Int: [Bool]] = [:]
+  /// The expressions whose consumer cannot take a long decimal as it is.
+  var decimalForms: [ObjectIdentifier: DecimalForm] = [:]
   /// A mistake that is visible in the text, with its byte offset.
   private(set) var firstMistake: (message: String, offset: Int)?
   private(set) lazy var exactOperations = findExactOperations()
@@ -50,7 +56,7 @@ package final class StatementRewriter {
   /// Returns nil if the statement exceeds the parser's limits.
   init?(
     _ sql: String, columns: TableColumns, declaredColumns: DeclaredColumns,
-    declared: [String: ValueKind], isAdHoc: Bool, on connection: SQLConnection
+    declared: [String: ValueKind], hasDecimals: Bool, isAdHoc: Bool, on connection: SQLConnection
   ) {
     text = Self.numberingParameters(of: SQLText(sql, in: .statement))
     guard let tree = SyntaxTree(text.tokens) else { return nil }
@@ -64,7 +70,8 @@ package final class StatementRewriter {
     }
     kinds = ValueKinds(names, declared: declared)
     self.declaredColumns = declaredColumns
-    decimals = DecimalTypes(kinds, columns: declaredColumns)
+    decimals =
+      hasDecimals ? DecimalTypes(kinds, columns: declaredColumns, isExact: connection.isExact) : nil
     edits = TextEdits(text)
   }
 
@@ -83,7 +90,7 @@ package final class StatementRewriter {
     tree.root.selects[0].results.map { result in
       guard let value = result.expression else { return .unknown }
       if let type = decimals?[value] {
-        if type.isDecimal { return .decimal }
+        if type.isDecimal || mayBeLong(value) { return .decimal }
         if type.scale == nil, kinds[value] == .number { return .floating }
       }
       return kinds[value] == .number && isDecimal(value) ? .decimal : kinds[value]
@@ -96,7 +103,11 @@ package final class StatementRewriter {
     hasCollatedResult = selects.contains { select in
       select.results.contains { $0.expression?.contains { $0.kind == .collate } == true }
     }
+    tree.queries.forEach(chooseDecimalForms(ofCompound:))
     for select in selects {
+      for (_, window) in select.windows {
+        for term in window.order { sortDecimal(term.expression, in: window) }
+      }
       checkConditions(of: select)
       for expression in select.expressions { visit(expression) }
     }
@@ -116,6 +127,7 @@ package final class StatementRewriter {
       checkGrouping(of: select)
       indexJoins(of: select)
       rewriteOrder(of: select)
+      if select.query !== tree.root { sortDecimals(of: select) }
       storeElements(joinedIn: select)
       avoidDefects(in: select)
     }
@@ -126,6 +138,7 @@ package final class StatementRewriter {
     if isAdHoc, tree.root.selects.count == 1, !hasAddedAggregate {
       combineGroups(of: tree.root.selects[0])
     }
+    sortDecimals(of: tree.root.selects[0])
     let outerJoins = rewritesOuterJoins ? selects.filter(needsLeftJoins) : []
     guard edits.count > 0 || !outerJoins.isEmpty else { return nil }
     for select in selects where select.query !== tree.root { keepColumnNames(of: select) }
@@ -136,7 +149,11 @@ package final class StatementRewriter {
 
   /// The mistake is an error in a new statement, and a warning in a stored one.
   func noteMistake(_ message: String, at expression: Expression) {
-    firstMistake = firstMistake ?? (message, tokens[expression.token].range.lowerBound)
+    noteMistake(message, atToken: expression.token)
+  }
+
+  func noteMistake(_ message: String, atToken token: Int) {
+    firstMistake = firstMistake ?? (message, tokens[token].range.lowerBound)
     checks.notes.insert(message)
   }
 
@@ -182,9 +199,15 @@ package final class StatementRewriter {
   }
 
   private func visit(_ expression: Expression) {
+    chooseDecimalForms(in: expression)
     for part in expression.parts { visit(part) }
     let children = expression.children
     if expression.isRegrouped { edits.wrap(expression.range, "(", ")") }
+    defer {
+      confineCollations(in: expression)
+      applyDecimalForm(of: expression)
+    }
+    if rewriteLongDecimal(expression) { return }
     switch expression.kind {
     case .column: noteReference(expression)
     case .cast: rewriteCast(expression)

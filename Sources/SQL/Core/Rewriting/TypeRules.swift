@@ -38,12 +38,22 @@ extension StatementRewriter {
   /// Makes it an error that two values differ only in their types, as 5 and '5' do. Other values are unequal under any
   /// conversion. The comparison itself stays as it is, so that it can use an index.
   func rejectAmbiguity(of subject: Expression, _ others: [Expression], in comparison: Expression) {
-    guard kinds[subject] == .unknown, checksTypes(of: [subject] + others),
-      ([subject] + others).allSatisfy(isRepeatable),
-      others.allSatisfy(isConstant) || !joinsSources([subject] + others)
+    let operands = [subject] + others
+    guard kinds[subject] == .unknown, operands.allSatisfy(isRepeatable),
+      others.allSatisfy(isConstant) || !joinsSources(operands)
+        ? checksTypes(of: operands) : findsBothSpellings(operands)
     else { return }
     let value = edits.render(subject.range)
     let number = RewriteFunctions.spelledNumber
+    if comparison.isEquality, others[0].kind == .literal, kinds[others[0]] == .number,
+      value.utf8.count < 4096
+    {
+      // This reads the field only once in a record that does not match.
+      let check = "\(RewriteFunctions.sameType)(\(value), 0, \(label(subject).sqlLiteral))"
+      let guarded =
+        "\(number)(\(value), 1) = \(edits.render(others[0].range)) AND \(check) = \(value)"
+      return edits.wrap(comparison.range, "(\(guarded) AND", ")")
+    }
     let numbers = others.filter { !kinds[$0].isText }.map { edits.render($0.range) }
     let texts = others.filter { other in
       guard other.kind == .literal else { return !kinds[other].isNumeric }
@@ -58,6 +68,18 @@ extension StatementRewriter {
     // Nested comparisons would make the text grow exponentially.
     guard !checks.isEmpty, value.utf8.count < 4096 else { return }
     edits.wrap(comparison.range, "(CASE \(checks.joined(separator: " ")) ELSE 1 END AND", ")")
+  }
+
+  /// Whether a join of these columns meets the rows that differ only in type, as the indexes of a state make it do.
+  /// An ad-hoc statement fails because of the types of the whole fields instead.
+  private func findsBothSpellings(_ columns: [Expression]) -> Bool {
+    let origins = columns.map(names.origin(of:))
+    return connection.isExact && !connection.isTicket && !isAdHoc
+      && origins.contains { declaredColumns.column(at: $0, names)?.type == nil }
+      && origins.allSatisfy { origin in
+        guard case .column(_, let name) = origin else { return false }
+        return name == "_key" || !kinds.converts(origin)
+      }
   }
 
   /// Makes it an error that a scalar subquery has several rows, unless it sorts or limits them.

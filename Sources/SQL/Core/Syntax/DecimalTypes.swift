@@ -1,7 +1,7 @@
 // Finds the expressions that compute with declared decimal columns, and their numbers of decimal places.
 import Wire
 
-/// A view stores each sum in the units that follow from these rules, so a later version must infer the same scales.
+/// A view stores its aggregates in the form that follows from these rules, so later versions must infer the same.
 package final class DecimalTypes {
   package struct NumberType {
     /// The number of decimal places, or nil for a floating-point result. A value of an unknown type counts as an
@@ -9,6 +9,8 @@ package final class DecimalTypes {
     package var scale: Int?
     /// Whether the value derives from a decimal column.
     var isDeclared = false
+    /// Whether the value can have more than 15 digits, all of which count. See `DecimalDigits`.
+    var mayBeLong = false
 
     static let integer = NumberType(scale: 0)
 
@@ -18,21 +20,21 @@ package final class DecimalTypes {
   private static let scaleMax = 1000
   private static let integerFunctions = StatementOutline.words(
     """
-    array_contains ceil ceiling count dense_rank floor instr json_array_length json_extract length \
-    ntile rank row_number sign trunc unixepoch
+    array_contains count dense_rank instr json_array_length json_extract length ntile rank \
+    row_number sign unixepoch
     """)
 
   private let kinds: ValueKinds
   private let columns: DeclaredColumns
+  private let isExact: Bool
   private var known: [ObjectIdentifier: NumberType] = [:]
   private var depth = 0
 
   private var names: NameResolver { kinds.names }
 
-  /// Returns nil if no stream of the statement has a decimal column.
-  init?(_ kinds: ValueKinds, columns: DeclaredColumns) {
-    guard columns.contains(where: { $0.scale != nil }) else { return nil }
-    (self.kinds, self.columns) = (kinds, columns)
+  /// - Parameter isExact: See `BoundStatement.isExact`.
+  init(_ kinds: ValueKinds, columns: DeclaredColumns, isExact: Bool) {
+    (self.kinds, self.columns, self.isExact) = (kinds, columns, isExact)
   }
 
   package subscript(expression: Expression) -> NumberType {
@@ -57,7 +59,15 @@ package final class DecimalTypes {
     let scales = types.compactMap(\.scale)
     return NumberType(
       scale: scales.count == types.count ? min(scales.reduce(0, combine), Self.scaleMax) : nil,
-      isDeclared: types.contains(where: \.isDeclared))
+      isDeclared: types.contains(where: \.isDeclared), mayBeLong: types.contains(where: \.mayBeLong)
+    )
+  }
+
+  /// A sum or a product can have more digits than its operands.
+  private func grown(_ expression: Expression, by combine: (Int, Int) -> Int = max) -> NumberType {
+    var type = common(expression.children, by: combine)
+    type.mayBeLong = (type.isDecimal || type.mayBeLong) && kinds[expression] == .number
+    return type
   }
 
   private func floating(_ expression: Expression) -> NumberType {
@@ -72,24 +82,35 @@ package final class DecimalTypes {
     switch (expression.kind, expression.name) {
     case (.literal, _): return type(ofLiteral: names.tokens[expression.token])
     case (.column, _), (.subquery, _): return type(ofReference: expression)
-    case (.prefix, "-"), (.infix, "+"), (.infix, "-"), (.call, "abs"), (.call, "sum"),
-      (.call, "total"):
-      return common(children)
-    case (.infix, "*"): return common(children, by: +)
+    case (.prefix, "-"), (.call, "abs"): return common(children)
+    case (.infix, "+"), (.infix, "-"), (.call, "sum"): return grown(expression)
+    case (.infix, "*"): return grown(expression, by: +)
+    case (.call, "cast_whole"): return .integer
+    case (.call, "total"):
+      return NumberType(scale: common(children).scale, isDeclared: common(children).isDeclared)
+    case (.call, "decimal_sum"), (.call, LongDecimalFunctions.fromKey):
+      return NumberType(scale: 0, isDeclared: true, mayBeLong: true)
+    case (.call, "ceil"), (.call, "ceiling"), (.call, "floor"), (.call, "trunc"):
+      let isLong = isExact && common(children).mayBeLong
+      return NumberType(scale: 0, isDeclared: isLong, mayBeLong: isLong)
     case (.infix, "/"): return floating(expression)
     case (.call, DecimalFunctions.fromUnits):
       return NumberType(scale: Int(children[1].name), isDeclared: true)
     case (.call, "round"):
       let places = children.count == 1 ? 0 : Int(children[1].name) ?? 0
       return NumberType(
-        scale: min(max(places, 0), Self.scaleMax), isDeclared: self[children[0]].isDeclared)
+        scale: min(max(places, 0), Self.scaleMax), isDeclared: self[children[0]].isDeclared,
+        mayBeLong: self[children[0]].mayBeLong)
     case (.call, let name):
       return Self.integerFunctions.contains(name) ? .integer : floating(expression)
     case (.cast, "decimal"), (.cast, "number"), (.cast, "numeric"):
       let type = names.tokens[expression.token...expression.range.upperBound].map(\.text)
       let places = type.count == 7 && type[3] == "," ? Int(type[4]) : nil
+      let precision = type.dropFirst(2).first.flatMap { Int($0) } ?? .max
+      let scale = self[children[0]].scale ?? (isExact ? 0 : nil)
       return NumberType(
-        scale: places.map { min($0, Self.scaleMax) } ?? self[children[0]].scale, isDeclared: true)
+        scale: places.map { min($0, Self.scaleMax) } ?? scale, isDeclared: true,
+        mayBeLong: precision > 15)
     case (.cast, let name): return name.contains("int") ? .integer : floating(expression)
     default: return .integer
     }
@@ -119,12 +140,21 @@ package final class DecimalTypes {
     }
     // The columns of a view's group.
     let kind = kinds[reference]
-    return NumberType(scale: kind == .floating ? nil : 0, isDeclared: kind == .decimal)
+    return NumberType(
+      scale: kind == .floating ? nil : 0, isDeclared: kind == .decimal, mayBeLong: kind == .decimal)
   }
 
   private func type(at origin: NameResolver.Origin) -> NumberType? {
-    if case .expressions(let arms) = origin { return common(arms) }
-    return columns.column(at: origin, names)?.scale.map { NumberType(scale: $0, isDeclared: true) }
+    if case .expressions(let arms) = origin {
+      // The type of a recursive SELECT is not known yet while its own columns are inferred.
+      var type = common(arms)
+      if arms.count > 1, type.isDecimal { type.mayBeLong = true }
+      return type
+    }
+    guard let column = columns.column(at: origin, names), let scale = column.scale else {
+      return nil
+    }
+    return NumberType(scale: scale, isDeclared: true, mayBeLong: column.mayBeLong)
   }
 
   /// Follows a column into `SELECT * FROM a UNION ALL SELECT * FROM b`, where it has no single origin.

@@ -35,17 +35,17 @@ package enum ValueKind {
 package final class ValueKinds {
   private static let numberFunctions = StatementOutline.words(
     """
-    abs array_contains avg bucket_wait cast_boolean ceil ceiling count cume_dist date_part \
-    dense_rank enum_position exp floor instr interval_part money_amount percentile_at \
+    abs array_contains avg bucket_wait cast_boolean cast_whole ceil ceiling count cume_dist \
+    date_part dense_rank enum_position exp floor instr interval_part money_amount percentile_at \
     json_array_length julianday length ln log log10 log2 median mod ntile percent_rank percentile \
     pow power random rank round row_number sign sqrt stddev stddev_pop stddev_samp sum total trunc \
     unicode unixepoch var_pop var_samp variance
     """)
   private static let textFunctions = StatementOutline.words(
     """
-    concat concat_ws format group_concat hex json_type lower ltrim printf regexp_extract \
-    regexp_replace rtrim sha256 split_part strftime text_left text_right text_slice time \
-    trim typeof unicode_lower unicode_upper upper
+    concat concat_ws decimal_text format group_concat hex json_type lower ltrim printf \
+    regexp_extract regexp_replace rtrim sha256 split_part strftime text_left text_right \
+    text_slice time trim typeof unicode_lower unicode_upper upper
     """)
   private static let timeTextFunctions = StatementOutline.words(
     "add_interval date date_trunc datetime from_local iso to_local to_timestamp")
@@ -160,7 +160,7 @@ package final class ValueKinds {
     case "cast_time": return call.children.last?.name == "time" ? .text : .timeText
     case "cast_integer":
       return call.children.first.map { self[$0] } == .instant ? .instant : .number
-    case DecimalFunctions.fromUnits: return .number
+    case DecimalFunctions.fromUnits, LongDecimalFunctions.fromKey, "decimal_sum": return .number
     case _ where Self.numberFunctions.contains(call.name): return .number
     case _ where Self.timeTextFunctions.contains(call.name): return .timeText
     default: return Self.textFunctions.contains(call.name) ? .text : .unknown

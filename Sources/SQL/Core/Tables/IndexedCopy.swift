@@ -249,8 +249,8 @@ final class IndexedCopy: RowSupply {
     case .shard: body(.integer(Int64(row.shard)))
     case .offset: body(.integer(row.offset))
     default:
-      let slot = plan.slotOfField[column - TableColumns.firstField]
-      SQLValue.decoding(json: plan.scanner.pointee.slots[slot].value, body)
+      let slot = plan.scanner.pointee.slots[plan.slotOfField[column - TableColumns.firstField]]
+      SQLValue.decoding(json: slot.value, mayBeLong: slot.mayBeLong, body)
     }
   }
 

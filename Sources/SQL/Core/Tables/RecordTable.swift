@@ -9,9 +9,15 @@ final class RecordTable {
   private(set) var plans: [ScanPlan] = []
   private var columns = TableColumns()
   private let source: any TableSource
+  /// The fields whose numbers keep all of their digits.
+  private let longFields: Set<String>
   private unowned let connection: SQLConnection
 
-  init(stream: String, internalName: String, source: any TableSource, connection: SQLConnection) {
+  init(
+    stream: String, internalName: String, source: any TableSource, longFields: Set<String>,
+    connection: SQLConnection
+  ) {
+    self.longFields = longFields
     self.stream = stream
     self.internalName = internalName
     self.source = source
@@ -50,6 +56,11 @@ final class RecordTable {
           stream: table.stream, columns: table.columns,
           acceptsConstraints: table.source.acceptsConstraints, hints: table.connection.hints,
           info: info))
+      if let slots = table.plans.last?.scanner.pointee.slots {
+        for index in slots.indices {
+          slots[index].mayBeLong = table.longFields.contains(slots[index].name.string)
+        }
+      }
       if table.source.hasSingleRow {
         (info.pointee.estimatedRows, info.pointee.estimatedCost) = (1, 1)
       } else if table.source.isSmall {
@@ -166,9 +177,10 @@ private struct RecordCursor {
       isScanned = true
     }
     let json = scanner.pointee.slots[slot].value
-    SQLValue.decoding(json: json) { value in
+    let mayBeLong = scanner.pointee.slots[slot].mayBeLong
+    SQLValue.decoding(json: json, mayBeLong: mayBeLong) { value in
       switch value {
-      case .json where json[0] <= UInt8(ascii: "9"):
+      case .json where json[0] <= UInt8(ascii: "9") && !mayBeLong:
         scanner.pointee.slots[slot].types.insert(.bigNumber)
       case .real where json.count > 18 && JSONNumber.significantDigits(of: json) > 17:
         scanner.pointee.slots[slot].types.insert(.roundedNumber)

@@ -219,7 +219,7 @@ final class RecordStore: TableSource {
     }
     var hashes: [(call: String, position: Int)] = []
     if !equalities.isEmpty {
-      let names = equalities.map { literalName(ofColumn: plan.constraints[$0].column) }
+      let names = equalities.map { literalName(ofColumn: plan.constraints[$0].column, in: plan) }
       hashes.append(("\(RecordHash.functionName)(v, \(names.joined(separator: ", ")))", 3))
     }
     var expressions: [Int] = []
@@ -253,11 +253,12 @@ final class RecordStore: TableSource {
     return scan
   }
 
-  private func literalName(ofColumn column: Int) -> String {
+  private func literalName(ofColumn column: Int, in plan: ScanPlan) -> String {
     let name =
       TableColumns.Metadata(rawValue: column)?.name
       ?? columns.fields[column - TableColumns.firstField].name
-    return "x'\(name.utf8.hexText)'"
+    let mayBeLong = plan.scanner.pointee.slots.contains { $0.mayBeLong && $0.name.string == name }
+    return "x'\(((mayBeLong ? [RecordHash.longMarker] : []) + name.utf8).hexText)'"
   }
 
   /// Returns the key with the store's prefix. It is valid until the next call.

@@ -74,6 +74,8 @@ struct StateRecord {
 struct RecordHash {
   /// `record_hash(stored value, column name, ...)`, which the indexes of a state file use.
   static let functionName = "record_hash"
+  /// Starts the name of a declared decimal that may be long. No UTF-8 text has this byte.
+  static let longMarker: UInt8 = 0xff
 
   private(set) var value: Int64 = 0
 
@@ -110,8 +112,10 @@ struct RecordHash {
     case .shard: add(.integer(Int64(row.shard)))
     case .offset: add(.integer(row.offset))
     default:
-      let json = JSONMembers.value(named: name, in: row.document)
-      SQLValue.decoding(json: json ?? .empty) { add($0) }
+      let mayBeLong = name.first == Self.longMarker
+      let json = JSONMembers.value(
+        named: name.part(from: mayBeLong ? 1 : 0, to: name.count), in: row.document)
+      SQLValue.decoding(json: json ?? .empty, mayBeLong: mayBeLong) { add($0) }
     }
   }
 

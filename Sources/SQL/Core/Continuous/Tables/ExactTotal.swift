@@ -36,17 +36,26 @@ struct ExactTotal {
   private var count: Int64 = 0
   private var realCount: Int64 = 0
   private var integers: Int128 = 0
+  /// For `decimalSum`, this and `integers` are a `FixedDecimal`.
+  private var fraction: Int128 = 0
   private var reals = ExactSum()
   /// For a variance, the sum of the squares. Otherwise the sum of `DecimalFunctions.residual`.
   private var squares = ExactSum()
 
   init() {}
 
+  private var decimals: FixedDecimal {
+    get { FixedDecimal(whole: integers, fraction: fraction) }
+    set { (integers, fraction) = (newValue.whole, newValue.fraction) }
+  }
+
   /// Converts an argument that is not NULL as SQLite's aggregates do.
   static func number(_ argument: OpaquePointer?, for function: Accumulator.Function)
     throws(SQLError) -> OwnedValue
   {
-    if function.isSpread {
+    if function == .decimalSum {
+      if let exact = try FixedDecimal(SQLValue(argument)) { return exact.stored }
+    } else if function.isSpread {
       var check = Variance(count: 0, mean: 0, squares: 0)
       try check.add(argument)
     } else if sqlite3_value_numeric_type(argument) == SQLITE_INTEGER {
@@ -69,6 +78,7 @@ struct ExactTotal {
     count += sign
     switch number {
     case .integer(let integer): integers += Int128(integer) * Int128(sign)
+    case .blob: decimals.add(FixedDecimal(stored: number), sign: sign)
     case .real(let real):
       realCount += sign
       reals.add(Double(sign) * real)
@@ -84,7 +94,7 @@ struct ExactTotal {
   mutating func add(_ other: ExactTotal) {
     count += other.count
     realCount += other.realCount
-    integers += other.integers
+    decimals.add(other.decimals)
     for part in other.reals.parts { reals.add(part) }
     for part in other.squares.parts { squares.add(part) }
   }
@@ -92,6 +102,7 @@ struct ExactTotal {
   func result(_ function: Accumulator.Function) throws(SQLError) -> OwnedValue {
     guard function != .count else { return .integer(count) }
     guard count > 0 else { return function == .total ? .real(0) : .null }
+    if function == .decimalSum { return decimals.result(adding: reals.value) }
     if function == .sum, realCount == 0 {
       guard let sum = Int64(exactly: integers) else { throw .sumOverflow }
       return .integer(sum)
@@ -113,19 +124,27 @@ struct ExactTotal {
 
   // MARK: Storage
 
-  init(from decoder: inout StateDecoder) {
+  init(_ function: Accumulator.Function, from decoder: inout StateDecoder) {
     (count, realCount) = (decoder.signed(), decoder.signed())
     integers = Int128(decoder.signed()) << 64 + Int128(decoder.signed())
+    if function == .decimalSum {
+      fraction = Int128(decoder.signed()) << 64 + Int128(decoder.signed())
+    }
     guard realCount != 0 else { return }
     for _ in 0..<decoder.varint() { reals.add(decoder.real()) }
     for _ in 0..<decoder.varint() { squares.add(decoder.real()) }
   }
 
-  func write(into buffer: inout ByteBuffer) {
-    let low = Int64(truncatingIfNeeded: integers)
-    for number in [count, realCount, Int64((integers - Int128(low)) >> 64), low] {
-      buffer.writeSigned(number)
+  func write(_ function: Accumulator.Function, into buffer: inout ByteBuffer) {
+    func write(_ number: Int128) {
+      let low = Int64(truncatingIfNeeded: number)
+      buffer.writeSigned(Int64(truncatingIfNeeded: (number &- Int128(low)) >> 64))
+      buffer.writeSigned(low)
     }
+    buffer.writeSigned(count)
+    buffer.writeSigned(realCount)
+    write(integers)
+    if function == .decimalSum { write(fraction) }
     guard realCount != 0 else { return }
     for sum in [reals, squares] {
       buffer.writeVarint(sum.parts.count)

@@ -173,7 +173,7 @@ final class GroupDeltas: DeltaSink {
         if slots[slot].function.choosesValue {
           group.values[slot].write(into: &scratch)
         } else {
-          group.totals[slot].write(into: &scratch)
+          group.totals[slot].write(slots[slot].function, into: &scratch)
         }
       }
       try store.save(
@@ -189,7 +189,7 @@ final class GroupDeltas: DeltaSink {
       if slots[slot].function.choosesValue {
         group.values[slot] = OwnedValue(from: &decoder)
       } else {
-        group.totals[slot].add(ExactTotal(from: &decoder))
+        group.totals[slot].add(ExactTotal(slots[slot].function, from: &decoder))
       }
     }
   }

@@ -217,6 +217,10 @@ package final class InputGate {
     values = []
     var passed: [KeyRange] = []
     let null = ByteBuffer(staticString: "null")
+    // A comparison with NULL differs for every row, and an integer beyond 64 bits has no place among the numbers.
+    func isOrdered(_ json: ByteBuffer) -> Bool {
+      json != null && SQLValue.decoding(json: json.rawBytes) { $0.longDecimal == nil }
+    }
     for (index, threshold) in thresholds.enumerated() {
       let rows = GroupStore(in: state, scope: KeyScope(bank: bank, stage: threshold.stage))
       let value =
@@ -232,8 +236,7 @@ package final class InputGate {
       try state.put(appliedKey, value)
       let ends = [applied, value].map { json in
         var end = start(UInt8(index))
-        // A comparison with NULL differs for every row.
-        guard applied != null, value != null else { return end }
+        guard isOrdered(applied), isOrdered(value) else { return end }
         json.withUnsafeReadableBytes { SQLValue.decoding(json: $0) { end.writeSortKey($0) } }
         return end
       }.sortedByKey(\.self)

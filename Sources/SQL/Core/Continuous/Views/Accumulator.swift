@@ -6,6 +6,7 @@ import Wire
 struct Accumulator {
   enum Function: String {
     case count, sum, total, avg, min, max, first, last
+    case decimalSum = "decimal_sum"
     case minBy = "min_by"
     case maxBy = "max_by"
 
@@ -18,7 +19,7 @@ struct Accumulator {
     case populationDeviation = "stddev_pop"
 
     var hasRank: Bool { self == .minBy || self == .maxBy || self == .latest }
-    var adds: Bool { self == .sum || self == .total || self == .avg }
+    var adds: Bool { self == .sum || self == .total || self == .avg || self == .decimalSum }
     var choosesValue: Bool { !adds && !isSpread && self != .count }
   }
 
@@ -26,7 +27,7 @@ struct Accumulator {
   /// The sum of all values as reals. For a variance, their mean.
   private var reals = CompensatedSum()
   /// The chosen value. For `sum`, the exact sum while all values are integers, and afterwards NULL. For a variance,
-  /// the sum of the squared distances from the mean.
+  /// the sum of the squared distances from the mean. For `decimalSum`, the sum of the values that are not in `reals`.
   private var value = OwnedValue.null
   private(set) var rank = OwnedValue.null
 
@@ -50,6 +51,14 @@ struct Accumulator {
     switch function {
     case .count: count += 1
     case .sum, .total, .avg: try addNumber(argument, isExact: function == .sum)
+    case .decimalSum:
+      if var sum = try FixedDecimal(SQLValue(argument)) {
+        sum.add(FixedDecimal(stored: value))
+        value = sum.stored
+      } else {
+        reals.add(sqlite3_value_double(argument))
+      }
+      count += 1
     case .first: if value.isNull { return value.assign(SQLValue(argument)) }
     case .last: return value.assign(SQLValue(argument))
     case .min, .max:
@@ -81,6 +90,7 @@ struct Accumulator {
     case .total: real(reals.decimalValue)
     case .avg: count == 0 ? .null : real(reals.decimalValue / Double(count))
     case .sum where count > 0 && value.isNull: real(reals.decimalValue)
+    case .decimalSum: count == 0 ? .null : FixedDecimal(stored: value).result(adding: reals.value)
     case _ where function.isSpread: OwnedValue(function.result(of: variance))
     default: value
     }
@@ -146,5 +156,5 @@ extension Accumulator.Function {
   }
 
   fileprivate var counts: Bool { !choosesValue }
-  fileprivate var hasValue: Bool { choosesValue || isSpread || self == .sum }
+  fileprivate var hasValue: Bool { choosesValue || isSpread || self == .sum || self == .decimalSum }
 }

@@ -23,8 +23,10 @@ struct AggregatePlan {
     var type: String?
     /// Whether the slot is a term that shows a field unchanged, so that a boolean stays one.
     var isField = false
-    /// Set for a sum of decimals, which is stored in the units of `DecimalFunctions.toUnits`.
+    /// Set for a sum of decimals in a format 1 view, which is stored in the units of `DecimalFunctions.toUnits`.
     var scale: Int?
+    /// Whether the slot stores the `DecimalDigits.key` of its value.
+    var isDecimalKey = false
     /// The text of the term or first argument, and of the call's `FILTER`.
     var argument = ""
     var filter: String?
@@ -70,6 +72,7 @@ struct AggregatePlan {
   private let mergesPanes: Bool
   private let hasLists: Bool
   private let scalesOfSums: [Int: Int]
+  private let longAggregates: [Int: [Bool]]
 
   func inputSQL(selecting columns: [String]) -> String {
     Self.select(columns, from: from, where: condition)
@@ -92,7 +95,7 @@ struct AggregatePlan {
   ) throws(SQLError) {
     (self.mergesPanes, self.hasLists) = (mergesPanes, hasLists)
     self.view = view
-    scalesOfSums = compiled.scalesOfSums
+    (scalesOfSums, longAggregates) = (compiled.scalesOfSums, compiled.longAggregates)
     for item in view.results where view.tokens[item.upperBound - 1].syntax == "*" {
       throw view.error(
         "A view can select * only from one stream with GROUP BY _key and no aggregate. Name the "
@@ -156,6 +159,7 @@ struct AggregatePlan {
   func columnKinds(_ inputKinds: [ValueKind]) -> [String: ValueKind] {
     let kinds = slots.enumerated().map { index, slot -> (String, ValueKind) in
       let input = inputKinds.dropFirst(slot.inputColumn).first ?? .unknown
+      if slot.function == .decimalSum { return (Self.columnName(ofSlot: index), .decimal) }
       let keepsKind = slot.function.choosesValue || (slot.function == .sum && input == .decimal)
       let isFloating =
         slot.function == .avg || slot.function.isSpread || slot.function.adds && input == .floating
@@ -194,7 +198,7 @@ struct AggregatePlan {
     return switch function {
     case .count: "coalesce(sum(\(value)), 0)"
     case .avg: "(total(\(value)) / nullif(sum(\(extra)), 0))"
-    case .sum, .total, .min, .max: "\(function.rawValue)(\(value))"
+    case .sum, .decimalSum, .total, .min, .max: "\(function.rawValue)(\(value))"
     default: "min_by(\(value), \(extra))"
     }
   }
@@ -251,11 +255,13 @@ struct AggregatePlan {
           continue
         }
         let column = slots[slot].type == nil ? "(+\(name))" : name
-        let (value, scale) = (
-          mergesPanes && slot >= termCount ? merged(slot) : column, slots[slot].scale
-        )
-        parts.append(scale.map { "\(DecimalFunctions.fromUnits)(\(value), \($0))" } ?? value)
-        (lastSlot, index) = (scale == nil ? slot : nil, end)
+        let value = mergesPanes && slot >= termCount ? merged(slot) : column
+        let converted =
+          slots[slot].isDecimalKey
+          ? "\(LongDecimalFunctions.fromKey)(\(value))"
+          : slots[slot].scale.map { "\(DecimalFunctions.fromUnits)(\(value), \($0))" }
+        parts.append(converted ?? value)
+        (lastSlot, index) = (converted == nil ? slot : nil, end)
       } else if atom.column != nil {
         throw view.error(explainUngrouped(atom), at: atom.token)
       } else {
@@ -310,11 +316,22 @@ struct AggregatePlan {
     let isDistinct = arguments.first?.syntax == "distinct"
     let list = arguments.dropFirst(isDistinct || arguments.first?.syntax == "all" ? 1 : 0)
     if hasLists, Self.listAggregates.contains(name) {
-      let count = list.topLevel.count { list[$0].syntax == "," } + 1
-      let elements = (0..<count).map { "value->>\($0)" }.joined(separator: ", ")
+      let commas = list.topLevel.filter { list[$0].syntax == "," }
+      let elements = (0...commas.count).map { "value->>\($0)" }.joined(separator: ", ")
       var slot = Slot(function: .min, inputColumn: inputColumns.count)
       slot.listCall = "\(name)(\(isDistinct ? "DISTINCT " : "")\(elements))"
-      let row = "json_array(\(list.sql))"
+      let ends = [list.startIndex - 1] + commas + [list.endIndex]
+      let values = zip(ends, ends.dropFirst()).enumerated().map { index, end in
+        let value = list[(end.0 + 1)..<end.1].sql
+        guard longAggregates[token]?.dropFirst(index).first == true else { return value }
+        // The numbers in a list are read as reals, so the sort keys of `sorted_agg` become text.
+        guard index < 3 else {
+          return "'_' || nullif(hex(\(LongDecimalFunctions.key)(\(value))), '')"
+        }
+        let isRounded = name.contains("percentile") || name == "median"
+        return "\(isRounded ? LongDecimalFunctions.nearest : LongDecimalFunctions.short)(\(value))"
+      }
+      let row = "json_array(\(values.joined(separator: ", ")))"
       calls.append(call)
       return try add(slot, inputs: [filter.map { Self.filtered(row, by: $0.sql) } ?? row], at: call)
     }
@@ -333,6 +350,13 @@ struct AggregatePlan {
         function = .latest
       }
     }
+    let isLong = longAggregates[token]?.last == true
+    let isDecimalKey = isLong && (function == .min || function == .max)
+    if isLong, function == .sum { function = .decimalSum }
+    if isDecimalKey || isLong && (function.hasRank || function.isSpread) {
+      let conversion = function.isSpread ? LongDecimalFunctions.nearest : LongDecimalFunctions.key
+      inputs[inputs.count - 1] = "\(conversion)(\(inputs[inputs.count - 1]))"
+    }
     let scale = scalesOfSums[token]
     if let scale { inputs[0] = "\(DecimalFunctions.toUnits)(\(inputs[0]), \(scale))" }
     let argument = inputs[0]
@@ -341,7 +365,8 @@ struct AggregatePlan {
     try add(
       Slot(
         function: function, isDistinct: isDistinct && ![.min, .max, .first].contains(function),
-        inputColumn: inputColumns.count, scale: scale, argument: argument, filter: filter?.sql,
+        inputColumn: inputColumns.count, scale: scale, isDecimalKey: isDecimalKey,
+        argument: argument, filter: filter?.sql,
         argumentIdentity: list.count == 1 ? list.first?.identity : nil),
       inputs: inputs, at: call)
   }

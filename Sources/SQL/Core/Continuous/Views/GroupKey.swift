@@ -71,11 +71,13 @@ enum GroupKey {
     }
   }
 
-  /// Whether the bytes are JSON that SQL represents as a blob: an object, an array or an integer beyond 64 bits.
+  /// Whether the bytes are JSON that SQL represents as a blob: an object, an array, or a number with many digits.
   private static func isOnlyBlob(_ bytes: RawBytes) -> Bool {
     guard !bytes.isEmpty, let extent = try? JSONScanner.recordExtent(bytes),
       extent.range.count == bytes.count, !extent.hasLineBreaks
     else { return false }
-    return JSONMembers(bytes) != nil || (JSONNumber.isInteger(bytes) && Int64(bytes.string) == nil)
+    if JSONNumber.isInteger(bytes) { return Int64(bytes.string) == nil }
+    if case .json(let digits) = DecimalDigits(bytes)?.owned { return digits.elementsEqual(bytes) }
+    return JSONMembers(bytes) != nil
   }
 }

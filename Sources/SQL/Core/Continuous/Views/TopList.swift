@@ -23,7 +23,7 @@ final class TopList {
 
   private let limit: Int64
   private let per: [[UInt8]]
-  private let order: [(name: [UInt8], term: ViewOutline.SortTerm)]
+  private let order: [(name: [UInt8], term: ViewOutline.SortTerm, isDecimal: Bool)]
   /// False if no row is ever removed, so that one which has left the list cannot return.
   private let keepsDisplaced: Bool
   /// The column that has each row's position in its list.
@@ -54,8 +54,9 @@ final class TopList {
         "`per` names \(name), which is not a result column. The columns are "
           + "\(view.columns.map(\.name).joined(separator: ", ")).")
     }
-    order = try view.order.map { term throws(SQLError) in
-      (Array(try Self.column(of: term, in: view).utf8), term)
+    let decimals = statement.compiled.parse()?.longOrderTerms ?? []
+    order = try view.order.enumerated().map { index, term throws(SQLError) in
+      (Array(try Self.column(of: term, in: view).utf8), term, decimals.contains(index))
     }
     (self.limit, self.per, self.keepsDisplaced, self.state) = (
       limit, per.map { Array($0.utf8) }, keepsDisplaced, state
@@ -220,8 +221,8 @@ final class TopList {
 
   private func candidate(_ key: RawBytes, _ row: RawBytes) -> Candidate {
     var rank = ByteBufferAllocator().buffer(capacity: 32)
-    for (name, term) in order {
-      withValue(name, in: row) { value in
+    for (name, term, isDecimal) in order {
+      withValue(name, in: row, isDecimal: isDecimal) { value in
         guard case .null = value else {
           return rank.writeSortKey(value, isDescending: term.isDescending)
         }
@@ -236,13 +237,22 @@ final class TopList {
     return Candidate(rank: rank, key: ByteBuffer(bytes: key))
   }
 
-  private func withValue(_ name: [UInt8], in row: RawBytes, _ body: (SQLValue) -> Void) {
+  /// - Parameter isDecimal: Whether `body` receives the key of a number instead of its value.
+  private func withValue(
+    _ name: [UInt8], in row: RawBytes, isDecimal: Bool = false, _ body: (SQLValue) -> Void
+  ) {
     let json = name.withUnsafeBytes { JSONMembers.value(named: $0, in: row) }
     if json == nil {
       connection.notes.insert(
         "Some rows have no field \(String(decoding: name, as: UTF8.self)), so the top list "
           + "treats it as NULL.")
     }
-    SQLValue.decoding(json: json ?? .empty, body)
+    SQLValue.decoding(json: json ?? .empty) { value in
+      let digits = value.number == nil ? value : .json(json ?? .empty)
+      guard isDecimal, let key = LongDecimalFunctions.sortKey(of: digits) else {
+        return body(value)
+      }
+      key.withUnsafeBytes { body(.blob($0)) }
+    }
   }
 }

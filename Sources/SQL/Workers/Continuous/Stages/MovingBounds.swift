@@ -104,14 +104,18 @@ extension SelectScope {
       item.outerConditions == nil
     else { return }
     let name = planner.newName("bound")
-    let key = isTime ? "CASE typeof(\(text)) WHEN 'text' THEN ms(\(text)) ELSE \(text) END" : text
+    var key = isTime ? "CASE typeof(\(text)) WHEN 'text' THEN ms(\(text)) ELSE \(text) END" : text
+    if !isTime, planner.syntax.mayBeLong(value) { key = "CAST(\(text) AS REAL)" }
     item.thresholds.append(
       (
         .init(name: name, sql: key, isEquality: !comparison.isInequality),
         try relation(computing: bound, as: name)
       ))
     // The sum has the kind of a time, so that the comparison still converts text.
-    let copy = InputGate.header(name, of: item.alias)
+    var copy = InputGate.header(name, of: item.alias)
+    if planner.syntax.mayBeLong(bound) {
+      copy = "+CAST(iif(\(copy) IS NULL, NULL, \(item.alias)._headers -> '\(name)') AS numeric)"
+    }
     replacements[ObjectIdentifier(bound)] = isTime ? "(ms(0) + (\(copy)))" : "(\(copy))"
   }
 

@@ -353,6 +353,7 @@ final class StagePlanner {
   func type(of expression: Expression) -> Block.ValueType {
     var type = Block.ValueType(kind: syntax.kinds[expression])
     if let number = syntax.decimals?[expression], number.isDecimal { type.scale = number.scale }
+    if syntax.mayBeLong(expression) { type.scale = type.scale ?? DeclaredColumn.anyScale }
     let origin = names.origin(of: expression)
     if case .column(_, "_key") = origin { type.affinity = "TEXT" }
     type.isComputed = origin.expression.map { $0.kind != .cast } ?? false

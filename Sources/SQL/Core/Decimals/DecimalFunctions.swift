@@ -1,9 +1,9 @@
-// Exact sums, differences and products of decimals, which SQLite holds as reals. Users cannot call these functions.
+// Exact sums, differences and products of the decimals that SQLite holds as reals. Users cannot call these functions.
 import CSQLite
 import Wire
 
 /// A number with up to 15 significant digits can be recovered from its nearest real, so no type of its own is needed.
-private struct ExactDecimal {
+struct ShortDecimal {
   static let unitsLimit = 1e15
   /// The powers of ten that are exact as reals.
   static let powers = Array(sequence(first: 1.0) { $0 * 10 }.prefix(23))
@@ -44,6 +44,13 @@ private struct ExactDecimal {
   }
 }
 
+extension SQLValue {
+  /// Whether the value is a real that stands for no decimal, such as a quotient.
+  var isFloating: Bool {
+    if case .real(let real) = self { ShortDecimal(real) == nil } else { false }
+  }
+}
+
 enum DecimalFunctions {
   enum Operation: Int32 {
     case add, subtract, multiply
@@ -58,7 +65,7 @@ enum DecimalFunctions {
     }
 
     /// Returns nil on overflow.
-    fileprivate func apply(_ left: Int64, _ right: Int64) -> Int64? {
+    func apply<Units: FixedWidthInteger>(_ left: Units, _ right: Units) -> Units? {
       let (result, overflow) =
         switch self {
         case .add: left.addingReportingOverflow(right)
@@ -68,23 +75,28 @@ enum DecimalFunctions {
       return overflow ? nil : result
     }
 
-    fileprivate func apply(_ left: ExactDecimal, _ right: ExactDecimal) -> ExactDecimal? {
+    fileprivate func apply(_ left: ShortDecimal, _ right: ShortDecimal) -> ShortDecimal? {
       guard self != .multiply else {
         return apply(left.units, right.units).map {
-          ExactDecimal(units: $0, scale: left.scale + right.scale)
+          ShortDecimal(units: $0, scale: left.scale + right.scale)
         }
       }
       let scale = max(left.scale, right.scale)
       guard let first = left.units(atScale: scale), let second = right.units(atScale: scale)
       else { return nil }
-      return apply(first, second).map { ExactDecimal(units: $0, scale: scale) }
+      return apply(first, second).map { ShortDecimal(units: $0, scale: scale) }
     }
   }
 
-  /// Takes two operands, the `Operation`, and whether they are declared decimals, which are not rounded silently.
+  /// What becomes of a result with more than 15 digits.
+  enum LongResult: Int32 {
+    case rounded, roundedWithWarning, exact
+  }
+
+  /// Takes two operands, the `Operation` and the `LongResult`.
   static let compute = FunctionCatalog.internalName("decimal")
-  /// These two take a value and its scale. `sum(x)` becomes `fromUnits(sum(toUnits(x, 2)), 2)`, which adds whole cents.
-  /// Such a sum has no rounding error, also after values have been removed from it.
+  /// These two take a value and its scale. The state of a format 1 view has `sum(x)` as the whole cents of
+  /// `fromUnits(sum(toUnits(x, 2)), 2)`.
   static let toUnits = FunctionCatalog.internalName("to_units")
   static let fromUnits = FunctionCatalog.internalName("from_units")
 
@@ -96,7 +108,7 @@ enum DecimalFunctions {
 
   private static let roundedNote =
     "A sum, difference or product of decimals has more than 15 significant digits, so it is "
-    + "rounded and can differ from the database's. Use round() on its operands."
+    + "rounded and can differ from the database's. For exact results, use :reset."
 
   /// The scale of the units in which a sum is added. Views store their sums in these units, so it must never change.
   /// A type such as `DECIMAL(65, 30)` mostly holds short numbers, whose smallest units would not be exact as reals.
@@ -107,34 +119,34 @@ enum DecimalFunctions {
 
   /// The difference of two reals as decimals, or nil if they or the result have more than 15 digits.
   static func difference(_ left: Double, _ right: Double) -> Double? {
-    guard let first = ExactDecimal(left), let second = ExactDecimal(right) else { return nil }
+    guard let first = ShortDecimal(left), let second = ShortDecimal(right) else { return nil }
     return Operation.subtract.apply(first, second)?.real
   }
 
   /// The remainder of two reals as decimals, or nil if they have more than 15 digits or the divisor is 0.
   static func remainder(_ left: Double, _ right: Double) -> Double? {
-    guard let first = ExactDecimal(left), let second = ExactDecimal(right),
+    guard let first = ShortDecimal(left), let second = ShortDecimal(right),
       case let scale = max(first.scale, second.scale), let dividend = first.units(atScale: scale),
       let divisor = second.units(atScale: scale), divisor != 0
     else { return nil }
-    return ExactDecimal(units: dividend % divisor, scale: scale).real
+    return ShortDecimal(units: dividend % divisor, scale: scale).real
   }
 
   /// What a decimal of up to 15 digits has lost by being rounded to `number`. It is 0 for other reals.
   @inline(always)
   static func residual(of number: Double) -> Double {
-    guard abs(number) >= 1e-8, abs(number) < ExactDecimal.unitsLimit else { return 0 }
+    guard abs(number) >= 1e-8, abs(number) < ShortDecimal.unitsLimit else { return 0 }
     // 1233 / 4096 is just below the decimal logarithm of 2.
-    let power = ExactDecimal.powers[min(14 - (number.exponent * 1233) >> 12, 22)]
+    let power = ShortDecimal.powers[min(14 - (number.exponent * 1233) >> 12, 22)]
     let units = (number * power).rounded()
     return units / power == number ? units.addingProduct(-number, power) / power : 0
   }
 
   /// Converts text and blobs as SQLite's arithmetic does. Returns nil if the number has more than 15 digits.
-  private static func decimal(_ argument: OpaquePointer?) -> ExactDecimal? {
+  private static func decimal(_ argument: OpaquePointer?) -> ShortDecimal? {
     sqlite3_value_numeric_type(argument) == SQLITE_INTEGER
-      ? ExactDecimal(units: sqlite3_value_int64(argument), scale: 0)
-      : ExactDecimal(sqlite3_value_double(argument))
+      ? ShortDecimal(units: sqlite3_value_int64(argument), scale: 0)
+      : ShortDecimal(sqlite3_value_double(argument))
   }
 
   private static func operate(_ call: FunctionCall) throws(SQLError) {
@@ -145,18 +157,23 @@ enum DecimalFunctions {
     guard types.0 != SQLITE_NULL, types.1 != SQLITE_NULL,
       let operation = Operation(rawValue: sqlite3_value_int(call.arguments[2]))
     else { return }
+    let longResult = LongResult(rawValue: sqlite3_value_int(call.arguments[3]))
     if types == (SQLITE_INTEGER, SQLITE_INTEGER) {
       if let result = operation.apply(sqlite3_value_int64(left), sqlite3_value_int64(right)) {
         return call.finish(.integer(result))
       }
-      try call.rejectOverflow()
+      if longResult != .exact { try call.rejectOverflow() }
     }
-    if let first = decimal(left), let second = decimal(right),
+    if longResult != .exact || max(types.0, types.1) < SQLITE_BLOB,
+      let first = decimal(left), let second = decimal(right),
       let real = operation.apply(first, second)?.real
     {
       return call.finish(.real(real))
     }
-    if sqlite3_value_int(call.arguments[3]) != 0 { call.warn(roundedNote) }
+    if longResult == .exact, !call[0].isFloating, !call[1].isFloating {
+      return try LongDecimalFunctions.operate(operation, call)
+    }
+    if longResult == .roundedWithWarning { call.warn(roundedNote) }
     let (first, second) = (sqlite3_value_double(left), sqlite3_value_double(right))
     switch operation {
     case .add: call.finish(.real(first + second))
@@ -174,29 +191,29 @@ enum DecimalFunctions {
     if type == SQLITE_INTEGER, scale == 0 { return call.finish(call[0]) }
     guard let number = decimal(argument), number.real != nil else {
       call.warn(roundedNote)
-      return call.finish(.real(sqlite3_value_double(argument) * ExactDecimal.powers[scale]))
+      return call.finish(.real(sqlite3_value_double(argument) * ShortDecimal.powers[scale]))
     }
-    let (units, power) = (Double(number.units), ExactDecimal.powers[abs(scale - number.scale)])
+    let (units, power) = (Double(number.units), ShortDecimal.powers[abs(scale - number.scale)])
     call.finish(.real(scale >= number.scale ? units * power : units / power))
   }
 
   private static func convertFromUnits(_ call: FunctionCall) throws(SQLError) {
     guard case .real(let units) = call[0] else { return call.finish(call[0]) }
     let scale = unitScale(of: call)
-    let sum = units / ExactDecimal.powers[scale]
+    let sum = units / ShortDecimal.powers[scale]
     // Whole numbers up to 2^53 are exact.
     if abs(units) <= 0x1p53, let whole = Int64(exactly: units) {
-      if ExactDecimal(units: whole, scale: scale).real == nil { call.warn(roundedNote) }
+      if ShortDecimal(units: whole, scale: scale).real == nil { call.warn(roundedNote) }
       return call.finish(.real(sum))
     }
     // Larger sums, and those with fractions of units, have the error of a few roundings.
-    guard let power = ExactDecimal.powers.last(where: { abs(sum * $0) < ExactDecimal.unitsLimit }),
+    guard let power = ShortDecimal.powers.last(where: { abs(sum * $0) < ShortDecimal.unitsLimit }),
       case let shortened = (sum * power).rounded() / power, abs(shortened - sum) <= 2 * sum.ulp
     else {
       call.warn(roundedNote)
       return call.finish(.real(sum))
     }
-    if power < ExactDecimal.powers[scale] { call.warn(roundedNote) }
+    if power < ShortDecimal.powers[scale] { call.warn(roundedNote) }
     call.finish(.real(shortened))
   }
 }
