@@ -240,7 +240,7 @@ import Wire
     ("SELECT USERID FROM cases", "Did you mean userId?"),
     ("SELECT o.name FROM orders o JOIN users u ON u.id = o.user", "name does not occur"),
     ("SELECT id FROM orders WHERE items = 'x'", "objects or arrays"),
-    ("SELECT n, m FROM decimals", "n contains numbers with more than 17 digits"),
+    ("SELECT n + m FROM decimals", "n contains numbers with more than 17 digits"),
     ("SELECT id * 2 AS total FROM orders WHERE total > 2", "has a field total"),
     ("SELECT m, type FROM decimals, json_each('[1]')", "has a field type"),
   ])

@@ -23,6 +23,10 @@ package final class CompiledStatement {
   package var text: SQLText { schema.text }
   var columns: TableColumns { schema.columns }
   var usesHeaders: Bool { plans.contains(where: \.usesHeaders) }
+  var hasDecimals: Bool {
+    declaredColumns.contains { $0.scale != nil }
+      || connection.isExact && text.tokens.contains { ["decimal", "numeric"].contains($0.syntax) }
+  }
   private var plans: some Sequence<ScanPlan> { tables.lazy.flatMap(\.plans) }
 
   /// - Parameters:
@@ -98,12 +102,24 @@ package final class CompiledStatement {
     (scalesOfSums, longAggregates) = (
       rewriter?.scalesOfSums ?? [:], rewriter?.longAggregates ?? [:]
     )
+    if let rewriter, connection.isExact { chooseLongNumbers(copied: rewriter.copiedFields) }
     if text.rejectsMistakes, let (message, offset) = rewriter?.firstMistake {
       throw text.error(message, at: schema.text.token(atRewrittenOffset: offset))
     }
   }
 
   deinit { sqlite3_finalize(handle) }
+
+  private func chooseLongNumbers(copied: Set<String>) {
+    for table in tables {
+      let choices = columns.fields.map(\.name).map { name -> (String, FieldScanner.LongNumbers) in
+        if declaredColumns[name, in: table.stream]?.mayBeLong == true { return (name, .decimal) }
+        let isOrdered = connection.checks.uses(ofField: name, in: table.stream).contains(.ordered)
+        return (name, isOrdered ? .ordered : copied.contains(name) ? .verbatim : .rounded)
+      }
+      table.longNumbers = Dictionary(choices) { $1 }
+    }
+  }
 
   /// Returns the syntax tree with its names and types, or nil if the statement exceeds the parser's limits.
   /// - Parameters:
@@ -114,10 +130,7 @@ package final class CompiledStatement {
   )
     -> StatementRewriter?
   {
-    let hasDecimals =
-      declaredColumns.contains { $0.scale != nil }
-      || connection.isExact && text.tokens.contains { ["decimal", "numeric"].contains($0.syntax) }
-    return StatementRewriter(
+    StatementRewriter(
       sql ?? String(decoding: schema.text.rewritten, as: UTF8.self), columns: columns,
       declaredColumns: declaredColumns, declared: parameterKinds.merging(columnKinds) { $1 },
       hasDecimals: hasDecimals, isAdHoc: isAdHoc, on: connection)
@@ -287,18 +300,15 @@ package final class CompiledStatement {
     guard tables.count < Self.streamsMax else {
       throw text.error("A statement can read at most \(Self.streamsMax) streams.", at: index)
     }
-    let declared: [DeclaredColumn]
     do {
-      declared = try openStream(name)
+      declaredColumns.add(try openStream(name), of: name)
     } catch var error {
       error.position = error.position ?? text.position(of: index)
       throw error
     }
-    declaredColumns.add(declared, of: name)
     tables.append(
       RecordTable(
         stream: name, internalName: internalName, source: source.source(forTable: name),
-        longFields: Set(declared.filter { connection.isExact && $0.mayBeLong }.map(\.name)),
         connection: connection))
   }
 

@@ -110,14 +110,30 @@ package struct StatementParameters {
       // A number that is cast to a decimal keeps all of its digits as text.
       let isDecimal =
         use.map { [1, 2].map($0.advanced).map(text.outline.syntax) } == ["as", "numeric"]
+      if !isDecimal, statement.connection.isExact, statement.hasDecimals, Self.isRounded(value) {
+        throw text.error(
+          "The parameter \(label) has too many digits. Write CAST(\(label) AS numeric).",
+          at: use)
+      }
       let status = value.withUnsafeBytes { json in
         SQLValue.decoding(json: json) { value in
           let isLong =
-            isDecimal && statement.connection.isExact && value.number != nil && json.count > 16
+            isDecimal && statement.connection.isExact
+            && (value.isFloating || Self.isRounded(Array(json)))
           return (isLong ? .text(json) : value).bind(to: target, at: index + 1)
         }
       }
       guard status == SQLITE_OK else { throw statement.connection.takeError(status: status) }
+    }
+  }
+
+  /// Whether the JSON is a number with a fraction that its real does not identify.
+  private static func isRounded(_ json: [UInt8]) -> Bool {
+    json.withUnsafeBytes { json in
+      SQLValue.decoding(json: json) { value in
+        guard case .real = value else { return false }
+        return DecimalDigits(value)?.key != DecimalDigits(json)?.key
+      }
     }
   }
 

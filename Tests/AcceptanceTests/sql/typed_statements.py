@@ -35,7 +35,8 @@ LITERALS = {
     # Several of these have the same nearest double.
     "long": ["0", "1.5", "1.500000000000000001", "1.499999999999999999", "1234567.123456789012345678", "7",
              "1234567.123456789012345679", "0.000000000000000001", "9007199254740993", "12345678901234567890",
-             "(-1.500000000000000001)", "(-0.999999999999999999)", "99999999999999.99"],
+             "(-1.500000000000000001)", "(-0.999999999999999999)", "99999999999999.99", "2e19", "1e-18",
+             "9007199254740992.5"],
     "caseless": quoted("ada", "Ada", "ADA", "Bob", "bob", "émile", "Émile", "_", "7"),
     # Sums of these are exact in any order.
     "double": ["0.25", "1.5", "2.5", "7", "(-0.5)", "(-3.75)"],
@@ -78,10 +79,10 @@ FORMS = {
         "floor({decimal})", "ceil({decimal})", "{decimal}::numeric(12, 1)", "{int}::numeric",
         "mod({decimal}, 0.7)"],
     "long": [
-        "({long_column} + {long})", "({long} - {decimal_column})", "({long_column} * {int_literal})",
+        "({long_column} + {long})", "({long} - {decimal_column})", "({long_column} * 1e2)",
         "(-{long_column})", "({long_column} * {decimal_column})", "round({long_column}, 17)", "round({long_column})",
         "abs({long_column})", "floor({long_column})", "ceil({long_column})",
-        "{long_column}::numeric(30, 4)", "{long_column}::text::numeric"],
+        "({long_column} + ({long_literal} - 1))", "{long_column}::numeric(30, 4)", "{long_column}::text::numeric"],
     "double": ["({double} + {double})", "({double} * {int_literal})", "({int_column} ^ 2)", "{int}::float8"],
     "text": [
         "lower({text})", "upper({text})", "({text} || {text})", "({text} || {int})", "concat({text}, {int})",
@@ -105,6 +106,9 @@ FORMS = {
         "({int} IS DISTINCT FROM {int})", "({long_column} {operator_literal} {decimal})",
         "({decimal_column} {operator_literal} {long_literal})",
         "({long_column} IN ({long_literal}, {long_literal}))", "({long_column} BETWEEN {long_literal} AND {long})",
+        "(CASE {long_column} WHEN {long_literal} THEN true ELSE false END)", "({long_column} > {double_column})",
+        "(coalesce({caseless_column}, 'bob') = {caseless_literal})", "({caseless_column} = {text_column})",
+        "(nullif({caseless_column}, {caseless_literal}) IS NULL)", "({caseless_column} ~ {regex_literal})",
         "({caseless_column} IN ({caseless_literal}, {caseless_literal}))", "({caseless_column} LIKE {like_literal})",
         "(CASE {caseless_column} WHEN {caseless_literal} THEN true ELSE false END)",
         "({decimal} BETWEEN {decimal} AND {decimal})", "({instant} < {date})", "({int} NOT IN ({int}, {int_literal}))",
@@ -214,6 +218,6 @@ class Generator:
                 return self._expression(f"{kind}_column", qualifier, 0)
             literal = PREFIXES.get(kind, "") + self.rng.choice(LITERALS[kind])
             if kind == "long":
-                return f"'{literal.strip('()')}'::numeric"
+                return f"{literal}::numeric"
             return f"({literal})::{'float8' if kind == 'double' else 'text'}" if kind in ("double", "text") else literal
         return self._expand(self.rng.choice(FORMS[kind]), qualifier, depth - is_type)

@@ -199,9 +199,18 @@ def test_long_decimals_keep_their_digits_through_parameters_windows_and_views_of
     assert values("SELECT wallet, twice FROM richest") == [["b", 2 * (low + high)]]
     assert sorted(rows(server, "amounts")) == [str(low), str(high)]
     for parameter in high, f'"{high}"':
+        assert values("SELECT n FROM amounts WHERE amount = ANY($1)", f"[[{parameter}]]") == [[1]]
         assert values("SELECT n FROM amounts WHERE amount = $1", f"[{parameter}]") == [[1]]
         assert values("SELECT wallet, amount - $1 FROM transfers WHERE amount >= $1", f"[{parameter}]") == [["b", 0]]
+    assert server.request("POST", "/v1/streams/transfers/records", b'{"wallet":"c","amount":1E+18}').status == 200
+    assert values("SELECT sum(amount) - 1e18, min(amount)::float8 FROM transfers") == [
+        [3 * low + high, Decimal(str(float(low)))]]
     assert values("SELECT sum(CAST(_value->'amount' AS numeric)) FROM plain") == [[3 * low + high]]
+    assert values("SELECT amount FROM plain WHERE wallet = 'b'") == [[high], [low]]
+    create(server, "views", "highest", "SELECT max(id) AS id FROM plain")
+    append(server, "plain", [{"id": 1}, {"id": -2**70}])
+    assert rows(server, "highest") == {"[]": {"id": 1}}
+    assert server.get("/v1/views/highest").json["records_rejected"] == "1"
     for sql, advice in [("SELECT amount * amount FROM transfers", "38 digits"),
                         ("SELECT mod(amount, 7) FROM transfers", "Round it")]:
         response = server.request("POST", "/v1/sql", {"sql": sql})

@@ -30,6 +30,12 @@ final class Binder {
   /// The number of each `?`, if some form changes the order of expressions.
   private(set) var parameterNumbers: [Int: Int] = [:]
 
+  /// Whether numbers in the text keep more than 15 digits.
+  private lazy var hasDecimals =
+    !isTicket
+    && (types.inputs.contains { $0.columns.contains { $0.scale != nil } }
+      || tokens.contains { $0.syntax == "numeric" || $0.syntax == "decimal" })
+
   var tokens: [SQLToken] { text.tokens }
   var names: NameResolver { types.names }
 
@@ -139,7 +145,8 @@ final class Binder {
       case .call: try bind(call: value)
       case .infix: try bind(operation: value)
       case .between, .membership: try bind(comparison: value)
-      case .conditional: bind(conditional: value)
+      case .conditional: try bind(conditional: value)
+      case .literal where hasDecimals && tokens[value.token].kind == .number: longLiteral(value)
       case .array: "json_array(\(value.children))"
       case .quantifier: throw error("Use = ANY (...) or <> ALL (...).", at: value)
       case .parameter: parameterNumbers[value.token].map { "?\(String($0))" }

@@ -131,6 +131,8 @@ extension Binder {
       let keyed = source(
         call.range, with: try [(first.range, textKey("\(first)"))] + clauses(of: call))
       return "text_slice(\(keyed), 2)"
+    case "nullif" where arguments.count == 2 && foldCase(of: arguments):
+      return "iif(\(lowercased(first)) = \(lowercased(arguments[1])), NULL, \(first))"
     case "count" where ignoresCase(first):
       return source(call.range, with: try [(first.range, folded(first))] + clauses(of: call))
     case "length" where types[first] == .paddedText,

@@ -43,6 +43,10 @@ final class ExpressionTypes {
   let names: NameResolver
   private let tables: Tables
   private var known: [ObjectIdentifier: SQLType] = [:]
+  private var caseless: [ObjectIdentifier: Bool] = [:]
+  private lazy var hasCaselessColumns = inputs.contains {
+    $0.columns.contains(where: \.ignoresCase)
+  }
   private var depth = 0
 
   init(_ text: SQLText, table: @escaping (String) -> DeclaredTable?) {
@@ -79,6 +83,24 @@ final class ExpressionTypes {
   func column(at origin: NameResolver.Origin) -> DeclaredColumn? {
     guard case .column(let source, let name) = origin else { return nil }
     return table(of: source)?.columns.first { $0.name == name }
+  }
+
+  /// Whether the value can be that of a column whose source ignores case.
+  func ignoresCase(_ value: Expression) -> Bool {
+    guard hasCaselessColumns, depth < Self.depthMax else { return false }
+    if let known = caseless[ObjectIdentifier(value)] { return known }
+    depth += 1
+    defer { depth -= 1 }
+    caseless[ObjectIdentifier(value)] = false
+    var sources = ValueKinds.alternatives(of: value)
+    if [.column, .subquery].contains(value.kind),
+      case .expressions(let arms) = names.origin(of: value)
+    {
+      sources = arms
+    }
+    let result = column(of: value)?.ignoresCase ?? sources.contains(where: ignoresCase)
+    caseless[ObjectIdentifier(value)] = result
+    return result
   }
 
   /// The type that a cast names.

@@ -14,7 +14,7 @@ extension Binder {
       guard tokens[operation.token + 1].syntax != "~" else {
         throw error("Write LIKE or ILIKE instead of ~~.", at: operation)
       }
-      guard tokens[operation.token + 1].syntax == "*" else {
+      guard tokens[operation.token + 1].syntax == "*" || ignoresCase(left) else {
         return test("(\(left) REGEXP \(right))")
       }
       // The flag covers only ASCII letters, and lowercase would turn \D into \d.
@@ -76,7 +76,13 @@ extension Binder {
     let deciding = known.first { $0.needsSortKey || [.timestamp, .timestamptz].contains($0) }
     try checkTypes(of: comparison)
     if deciding == nil, let bound = bind(textComparison: comparison) { return bound }
-    guard comparison.query == nil, let type = deciding ?? known.first else { return nil }
+    guard comparison.query == nil, let type = deciding ?? known.first else {
+      // An undeclared field has the same value as a literal only if neither is a decimal.
+      guard comparison.query == nil else { return nil }
+      return source(
+        comparison.range,
+        with: operands.map { ($0.range, isSignedLiteral($0) ? source($0.range) : "\($0)") })
+    }
     var needsKeys = type.needsSortKey
     switch type {
     case .enumeration, .unordered:
@@ -87,6 +93,11 @@ extension Binder {
       (operand.range, needsKeys ? try sortKey(operand, as: type) : try constant(operand, as: type))
     }
     return source(comparison.range, with: converted)
+  }
+
+  private func isSignedLiteral(_ value: Expression) -> Bool {
+    value.kind == .literal
+      || [.prefix, .group].contains(value.kind) && isSignedLiteral(value.children[0])
   }
 
   /// Rejects a column of text that is compared with a number. A ticket converts its values instead.
@@ -106,7 +117,7 @@ extension Binder {
   }
 
   /// A parameter or a literal in quotes takes the type of the other operand, and a date that of a time.
-  private func constant(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
+  func constant(_ value: Expression, as type: SQLType) throws(SQLError) -> Fragment {
     // `TicketRules` accepts only a value's plain spelling, so that the tenant '7.0' does not see the rows of 7.
     if isTicket, type.isNumeric || type == .uuid || type == .boolean {
       return "\(value)"
@@ -126,7 +137,9 @@ extension Binder {
       default: break
       }
     }
-    if type == .number, let exact = longLiteral(value) { return exact }
+    if type == .number, literal(value) != nil, let exact = longLiteral(value.withoutParentheses) {
+      return exact
+    }
     guard let text = literal(value) else {
       let inner = value.withoutParentheses
       if inner.kind == .cast, types.target(of: inner) == .interval,
@@ -161,25 +174,21 @@ extension Binder {
     }
   }
 
-  /// Returns a cast that keeps the digits of a constant which a real would round.
-  private func longLiteral(_ value: Expression) -> Fragment? {
-    var inner = value.withoutParentheses
-    let sign = inner.kind == .prefix && inner.name == "-" ? "-" : ""
-    if !sign.isEmpty { inner = inner.children[0].withoutParentheses }
-    guard inner.kind == .literal, case let text = sign + tokens[inner.token].text,
-      Int64(text) == nil,
-      let digits = DecimalDigits(text.utf8), case .json = digits.owned,
-      !text.asciiLowercased.contains("e")
+  /// Returns a cast that keeps the digits of a number which a real would round.
+  func longLiteral(_ value: Expression) -> Fragment? {
+    let text = tokens[value.token].text
+    guard value.kind == .literal, Int64(text) == nil, let digits = DecimalDigits(text.utf8),
+      abs(digits.exponent) < 200
     else { return nil }
+    if case .real = digits.owned { return nil }
     return "CAST(\(text.sqlLiteral) AS numeric)"
   }
 
   /// An operand of arithmetic, as the type of `other` needs it.
   private func operand(_ value: Expression, beside other: Expression) -> Hole {
-    let isDecimal = types[other] == .number && !isTicket
-    let isParameter = value.kind == .parameter && types.column(of: other)?.mayBeLong == true
-    let exact: Fragment? = isParameter ? "CAST(\(value) AS numeric)" : longLiteral(value)
-    return (value.range, (isDecimal ? exact : nil) ?? milliseconds(value))
+    let isDecimal =
+      value.kind == .parameter && types.column(of: other)?.mayBeLong == true && !isTicket
+    return (value.range, isDecimal ? "CAST(\(value) AS numeric)" : milliseconds(value))
   }
 
   private func bind(quantified comparison: Expression) throws(SQLError) -> Fragment? {
@@ -203,7 +212,11 @@ extension Binder {
     } else if literal(array) != nil {
       throw error("Write the array as ARRAY['a', 'b'] or ARRAY[1, 2].", at: array)
     } else {
-      let element = ignoresCase(subject) ? "unicode_lower(value)" : "value"
+      let digits: Fragment =
+        "CAST(iif(type IN ('integer', 'real'), (\(array)) -> key, value) AS numeric)"
+      let element: Fragment =
+        types.column(of: subject)?.mayBeLong == true && !isTicket
+        ? digits : ignoresCase(subject) ? "unicode_lower(value)" : "value"
       let test: Fragment =
         "(\(folded(subject))) \(keyword) (SELECT \(element) FROM json_each(\(array)))"
       return "CASE WHEN (\(array)) IS NOT NULL THEN \(test) END"

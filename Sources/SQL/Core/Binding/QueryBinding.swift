@@ -72,8 +72,13 @@ extension Binder {
   private func clauses(of select: Select) throws(SQLError) -> [Hole] {
     let conditions = [select.condition, select.having] + select.sources.map(\.condition)
     var all = holes(conditions.compactMap { $0 } + select.groupConditions + select.rows)
-    all += select.groupTerms.map { term in
-      let value = names.expression(ofTerm: term)
+    all += try select.groupTerms.map { term throws(SQLError) in
+      let value = names.expression(ofTerm: term).withoutParentheses
+      guard value.kind == .column || !ignoresCase(value) else {
+        throw error(
+          "The database ignores the case of this term. Put it in lower(), or cast it to text.",
+          at: term)
+      }
       guard isSpelledColumn(value) else { return (term.range, "\(term)") }
       let function = ignoresCase(value) ? "unicode_lower" : "interval_ms"
       return (term.range, "\(function)(\(source(value.range)))")

@@ -4,7 +4,7 @@ import Wire
 extension Binder {
   /// A ticket compares exactly, so that the tenant 'acme' does not see the rows of 'ACME'.
   func ignoresCase(_ value: Expression) -> Bool {
-    !isTicket && types.column(of: value)?.ignoresCase == true && !types[value].needsSortKey
+    !isTicket && types.ignoresCase(value) && !types[value].needsSortKey
   }
 
   func isDeclaredText(_ value: Expression) -> Bool {
@@ -27,10 +27,18 @@ extension Binder {
     let selected = query?.selects.compactMap { $0.results.first?.expression } ?? []
     let all = operands + selected
     guard all.contains(where: ignoresCase), isOrdered || all.count(where: mayHaveLetters) > 1,
-      !all.contains(where: { $0.contains { $0.kind == .collate } || $0.kind == .row })
+      !all.contains(where: {
+        $0.contains { $0.kind == .collate } || $0.kind == .row || keepsCase($0)
+      })
     else { return false }
     lowercasedResults.formUnion(selected.map(ObjectIdentifier.init))
     return true
+  }
+
+  /// Whether the value makes a comparison exact, even with a column that ignores case.
+  private func keepsCase(_ value: Expression) -> Bool {
+    types[value] == .text && !ignoresCase(value)
+      && (value.withoutParentheses.kind == .cast || types.column(of: value) != nil)
   }
 
   private func mayHaveLetters(_ value: Expression) -> Bool {
@@ -58,12 +66,17 @@ extension Binder {
     return source(comparison.range, with: all)
   }
 
-  /// Returns nil unless the expression is `CASE x WHEN …` and ignores case.
-  func bind(conditional: Expression) -> Fragment? {
+  /// Returns nil unless the expression is `CASE x WHEN …`, and `x` is a number or ignores case.
+  func bind(conditional: Expression) throws(SQLError) -> Fragment? {
     let branches = conditional.branches
     let compared = conditional.children.filter { child in !branches.contains { $0 === child } }
-    guard tokens[conditional.token + 1].syntax != "when", foldCase(of: compared) else { return nil }
-    return source(
-      conditional.range, with: holes(branches) + compared.map { ($0.range, lowercased($0)) })
+    guard tokens[conditional.token + 1].syntax != "when",
+      case let isFolded = foldCase(of: compared),
+      isFolded || types[compared[0]] == .number
+    else { return nil }
+    let converted = try compared.map { value throws(SQLError) -> Hole in
+      (value.range, isFolded ? lowercased(value) : try constant(value, as: .number))
+    }
+    return source(conditional.range, with: holes(branches) + converted)
   }
 }

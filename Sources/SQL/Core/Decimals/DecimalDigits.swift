@@ -88,9 +88,11 @@ struct DecimalDigits {
     return scale == 0 ? .integer(units) : .json(text())
   }
 
+  var nearest: Double { Double(String(decoding: text(), as: UTF8.self)) ?? .nan }
+
   /// The nearest real that compares with every `ShortDecimal` as the number itself does.
-  var nearest: Double {
-    let real = Double(String(decoding: text(), as: UTF8.self)) ?? .nan
+  var comparable: Double {
+    let real = nearest
     guard ShortDecimal(real) != nil, let other = Self(.real(real))?.key, other != key else {
       return real
     }
@@ -147,7 +149,9 @@ extension SQLValue {
   /// Like `decoding(json:_:)`, but keeps all digits of a number if the field is a declared decimal that `mayBeLong`.
   @inline(always)
   static func decoding(json: RawBytes, mayBeLong: Bool, _ body: (SQLValue) -> Void) {
-    guard json.count > 16, mayBeLong, let digits = DecimalDigits(json) else {
+    guard mayBeLong, json.count > 16 || json.contains(where: { $0 | 0x20 == UInt8(ascii: "e") }),
+      let digits = DecimalDigits(json)
+    else {
       return decoding(json: json, body)
     }
     digits.owned.withValue(body)

@@ -36,7 +36,7 @@ enum LongDecimalFunctions {
   /// These two convert a number to its `DecimalDigits.key` and back.
   static let key = FunctionCatalog.internalName("decimal_key")
   static let fromKey = FunctionCatalog.internalName("from_decimal_key")
-  /// Replaces a long decimal with `DecimalDigits.nearest`.
+  /// Replaces a long decimal with `DecimalDigits.nearest`, or with `comparable` if there is a second argument.
   static let nearest = FunctionCatalog.internalName("nearest")
   /// Rejects a long decimal.
   static let short = FunctionCatalog.internalName("short")
@@ -49,10 +49,10 @@ enum LongDecimalFunctions {
   static let all = [
     SQLFunction(key, 1) { FunctionCall.run($0, $1, $2, LongDecimalFunctions.writeKey) },
     SQLFunction(fromKey, 1) { FunctionCall.run($0, $1, $2, LongDecimalFunctions.readKey) },
-    SQLFunction(nearest, 1) {
+    SQLFunction(nearest, 1, 2) {
       FunctionCall.run($0, $1, $2) { call in
-        guard let real = call[0].longDecimal?.nearest else { return call.finishWithFirstArgument() }
-        call.finish(.real(real))
+        guard let digits = call[0].longDecimal else { return call.finishWithFirstArgument() }
+        call.finish(.real(call.count == 1 ? digits.nearest : digits.comparable))
       }
     },
     SQLFunction(short, 1) { FunctionCall.run($0, $1, $2, LongDecimalFunctions.requireShort) },
@@ -79,7 +79,7 @@ enum LongDecimalFunctions {
         return result.owned.withValue(call.finish)
       }
     }
-    try call.reject(
+    try call.connection.reject(
       "A sum, difference or product of decimals needs more than \(LongDecimal.digitsMax) digits. "
         + "Use round() on its operands, or cast one to double precision.")
   }
@@ -117,8 +117,9 @@ enum LongDecimalFunctions {
   private static func requireShort(_ call: FunctionCall) throws(SQLError) {
     if call[0].longDecimal != nil {
       try call.reject(
-        "A decimal with more than 15 digits cannot be used here. Round it, or cast it to text or "
-          + "to double precision. To sort a UNION by it, put the UNION in a subquery.")
+        "A decimal with more than 15 digits cannot be used in mod, printf, a cast to an integer, "
+          + "a list, a row, a RANGE frame, a join of expressions or the ORDER BY of a UNION. Round "
+          + "it, or cast it to text or to double precision.")
     }
     call.finishWithFirstArgument()
   }

@@ -42,7 +42,7 @@ extension StatementRewriter {
 
   private func checkCase(ofCompared operands: [Expression]) {
     guard !operands.contains(where: { $0.contains { $0.kind == .collate } }),
-      operands.count(where: mayHaveLetters) > 1
+      operands.count(where: mayHaveLetters) > 1, !operands.contains(where: keepsCase)
     else { return }
     for operand in operands {
       let inner = operand.withoutParentheses
@@ -50,6 +50,11 @@ extension StatementRewriter {
         rejectIfCaseIsIgnored(names.origin(of: value), at: value.token)
       }
     }
+  }
+
+  private func keepsCase(_ operand: Expression) -> Bool {
+    operand.withoutParentheses.kind == .cast
+      || declaredColumns.column(at: names.origin(of: operand), names)?.ignoresCase == false
   }
 
   private func mayHaveLetters(_ operand: Expression) -> Bool {

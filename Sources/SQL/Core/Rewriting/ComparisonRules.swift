@@ -94,7 +94,10 @@ extension StatementRewriter {
       let second = probe(for: other)
     else { return }
     checks.pairs.append((first, second))
-    checks.joinedFields.append((first, second))
+    let areText = [one, other].allSatisfy {
+      declaredColumns.column(at: $0, names).map(SQLType.init) == .text
+    }
+    if !areText { checks.joinedFields.append((first, second)) }
   }
 
   /// Makes text in the expression compare and sort by `TimeOrder`, unless it cannot be a time.
@@ -103,17 +106,22 @@ extension StatementRewriter {
     _ expression: Expression, standingFor value: Expression? = nil, isQuiet: Bool = false
   ) -> Bool {
     let value = value ?? expression
-    let hasDeclaredText = value.contains {
-      declaredColumns.column(at: names.origin(of: $0), names).map(SQLType.init) == .text
-    }
     guard mayBeTimeText(value), !hasCollatedResult,
-      !(isQuiet && connection.isExact && hasDeclaredText),
+      !(isQuiet && hasDeclaredText(value)),
       !expression.contains(where: { $0.kind == .collate })
     else { return false }
     let name = isQuiet ? TimeOrder.quietCollationName : TimeOrder.collationName
     edits.wrap(expression.range, "(", ") COLLATE \(name)")
     collated.insert(ObjectIdentifier(expression))
     return true
+  }
+
+  /// Whether a bound statement derives the value from declared text, which is not a time.
+  func hasDeclaredText(_ value: Expression) -> Bool {
+    connection.isExact
+      && value.contains {
+        declaredColumns.column(at: names.origin(of: $0), names).map(SQLType.init) == .text
+      }
   }
 
   /// SQLite would give the result of `CASE` or `iif` the collation that a rule has added to its condition.

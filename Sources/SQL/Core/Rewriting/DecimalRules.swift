@@ -42,7 +42,7 @@ extension StatementRewriter {
     checkIsNotDate(expression)
     let warns = !connection.isExact && exactOperations.contains(ObjectIdentifier(expression))
     let result: DecimalFunctions.LongResult =
-      mayBeLong(expression) ? .exact : warns ? .roundedWithWarning : .rounded
+      hasLongResult(expression) ? .exact : warns ? .roundedWithWarning : .rounded
     edits.replace(expression.token, with: ",")
     edits.wrap(
       expression.range, DecimalFunctions.compute + "(",

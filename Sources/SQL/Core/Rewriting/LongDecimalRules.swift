@@ -4,18 +4,20 @@ import Wire
 extension StatementRewriter {
   enum DecimalForm {
     /// These are the functions of `LongDecimalFunctions`.
-    case key, nearest, short
+    case key, nearest, comparable, short
     /// A cast to `NUMERIC`, which makes SQLite convert the text that the value is compared with.
     case numeric
 
     var prefix: String {
       switch self {
       case .key: LongDecimalFunctions.key + "("
-      case .nearest: LongDecimalFunctions.nearest + "("
+      case .nearest, .comparable: LongDecimalFunctions.nearest + "("
       case .short: LongDecimalFunctions.short + "("
       case .numeric: "CAST("
       }
     }
+
+    var suffix: String { self == .numeric ? "AS NUMERIC)" : self == .comparable ? ", 1)" : ")" }
   }
 
   private static let exactCalls = StatementOutline.words(
@@ -36,17 +38,27 @@ extension StatementRewriter {
     connection.isExact && decimals?[expression].mayBeLong == true
   }
 
+  /// Whether an operation must keep all digits, for itself or for the operation that uses it.
+  func hasLongResult(_ operation: Expression) -> Bool {
+    mayBeLong(operation) || longOperands.contains(ObjectIdentifier(operation))
+  }
+
   /// Call it before the children are visited.
   func chooseDecimalForms(in parent: Expression) {
     let children = parent.children
     for term in parent.window?.order ?? [] { sortDecimal(term.expression, in: parent.window) }
+    if parent.kind == .infix, hasLongResult(parent), isExactOperation(parent) {
+      longOperands.formUnion(children.map { ObjectIdentifier($0.withoutParentheses) })
+    }
     guard children.contains(where: mayBeLong) else { return }
     let alternatives = ValueKinds.alternatives(of: parent)
     var form = DecimalForm.nearest
     switch (parent.kind, parent.name) {
     case (.infix, _) where parent.isInequality, (.between, _):
-      guard children.count(where: mayBeLong) > 1 else { break }
-      return give(.key, to: children)
+      form = realForm(among: children)
+      let isQuick = children.count(where: { !isShort($0) }) == 1
+      let hasTime = children.contains { [.instant, .duration].contains(kinds[$0]) }
+      if form == .comparable, !isQuick, !hasTime { return give(.key, to: children) }
     case (.infix, _) where parent.isComparison, (.membership, _):
       let selected = parent.query?.selects.compactMap { $0.results.first?.expression } ?? []
       return chooseForms(ofEqual: children, selected: selected)
@@ -85,7 +97,11 @@ extension StatementRewriter {
     let long = operands.filter(mayBeLong)
     let computed = long.filter { ![.column, .subquery].contains($0.withoutParentheses.kind) }
     if isJoin, selected.isEmpty, !computed.isEmpty { give(.short, to: long) }
-    if !isJoin, !isAmongDecimals { give(.nearest, to: long) }
+    let isExact = all.allSatisfy {
+      isConstant($0)
+        || declaredColumns.column(at: names.origin(of: $0), names) != nil && !isFloatColumn($0)
+    }
+    if !isJoin, !isAmongDecimals, !isExact { give(realForm(among: all), to: long) }
     guard !isAmongDecimals || all.contains(where: { isConstant($0) && kinds[$0].isText }) else {
       return
     }
@@ -93,15 +109,38 @@ extension StatementRewriter {
     give(.numeric, to: casts.filter { !isLongConstant($0) })
   }
 
+  /// As in PostgreSQL, a decimal is rounded to be compared with a floating-point number.
+  private func realForm(among operands: [Expression]) -> DecimalForm {
+    let isFloating = operands.contains {
+      isFloatColumn($0) || $0.kind == .cast && decimals?[$0].scale == nil
+    }
+    return isFloating ? .nearest : .comparable
+  }
+
+  /// Whether the value is known to be a `ShortDecimal`.
+  private func isShort(_ value: Expression) -> Bool {
+    if [.group, .prefix].contains(value.kind) { return isShort(value.children[0]) }
+    if value.kind == .literal { return Double(value.name).flatMap(ShortDecimal.init) != nil }
+    let column = declaredColumns.column(at: names.origin(of: value), names)
+    return column?.scale != nil && column?.mayBeLong == false
+  }
+
+  private func isFloatColumn(_ value: Expression) -> Bool {
+    guard let column = declaredColumns.column(at: names.origin(of: value), names) else {
+      return false
+    }
+    return column.scale == nil && SQLType(column) == .number
+  }
+
   private func isLongConstant(_ value: Expression) -> Bool {
-    isConstant(value) && value.contains { tokens[$0.token].text.utf8.count > 16 }
+    isConstant(value) && value.contains { $0.kind == .literal && tokens[$0.token].kind == .string }
   }
 
   /// Whether SQLite's own cast gives the consumer what it needs.
   private func keepsCast(_ cast: Expression) -> Bool {
     let form = decimalForms[ObjectIdentifier(cast)]
-    return isDecimalCast(cast) && (form == .nearest || form == .numeric)
-      && !mayBeLong(cast.children[0]) && !isLongConstant(cast)
+    return isDecimalCast(cast) && [.nearest, .comparable, .numeric].contains(form)
+      && !mayBeLong(cast.children[0]) && (form != .comparable || !isLongConstant(cast))
   }
 
   private func isDecimalCast(_ cast: Expression) -> Bool {
@@ -152,7 +191,33 @@ extension StatementRewriter {
     guard let form = decimalForms[ObjectIdentifier(expression)], !keepsCast(expression) else {
       return
     }
-    edits.wrap(expression.range, form.prefix, form == .numeric ? "AS NUMERIC)" : ")")
+    edits.wrap(expression.range, form.prefix, form.suffix)
+  }
+
+  /// The fields that the statement uses only as whole result columns, so that nothing compares their values.
+  var copiedFields: Set<String> {
+    guard tree.root.selects.count == 1 || tree.root.order.isEmpty,
+      tree.selects.allSatisfy({
+        !$0.isDistinct && $0.joinColumns.isEmpty && !$0.query.hasSetOperation
+      })
+    else { return [] }
+    func field(_ value: Expression) -> String? {
+      guard value.kind == .column, case .column(_, let name) = names.origin(of: value) else {
+        return nil
+      }
+      return name
+    }
+    let results = tree.root.selects.flatMap(\.results).compactMap(\.expression)
+    var copied = Set(results.compactMap(field))
+    let terms = tree.selects.flatMap { $0.groupTerms + $0.query.order.map(\.expression) }
+    let plain = Set(results.filter { $0.kind == .column }.map(ObjectIdentifier.init))
+    let others = tree.selects.flatMap(\.expressions).filter {
+      !plain.contains(ObjectIdentifier($0))
+    }
+    for value in others + terms.map(names.expression(ofTerm:)) {
+      value.forEach { if let name = field($0) { copied.remove(name) } }
+    }
+    return copied
   }
 
   // MARK: Order
@@ -165,7 +230,7 @@ extension StatementRewriter {
 
   func sortDecimal(_ term: Expression, in window: Window?) {
     guard mayBeLong(term) else { return }
-    give(window?.frame == "range" && window?.hasDistance == true ? .nearest : .key, to: [term])
+    give(window?.frame == "range" && window?.hasDistance == true ? .short : .key, to: [term])
   }
 
   /// Repeats the edited text of result columns, so it comes after the other rules for `select`.

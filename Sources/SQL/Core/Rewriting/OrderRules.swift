@@ -46,7 +46,10 @@ extension StatementRewriter {
         .expression
     }
     guard values.count == query.order.count else { return }
-    for (term, value) in zip(query.order, values) { collate(term.expression, standingFor: value) }
+    for (term, value) in zip(query.order, values)
+    where kinds[value] == .timeText || !hasDeclaredText(value) {
+      collate(term.expression, standingFor: value)
+    }
   }
 
   /// Whether the expression is `_time`, possibly converted in a way that keeps its order.

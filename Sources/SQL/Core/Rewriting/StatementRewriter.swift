@@ -39,6 +39,8 @@ package final class StatementRewriter {
   var scalesOfSums: [Int: Int] = [:]
   /// Which arguments of an aggregate may be long decimals, by the token of its name.
   var longAggregates: [Int: [Bool]] = [:]
+  /// The operands of the operations that keep all digits.
+  var longOperands: Set<ObjectIdentifier> = []
   /// The expressions whose consumer cannot take a long decimal as it is.
   var decimalForms: [ObjectIdentifier: DecimalForm] = [:]
   /// A mistake that is visible in the text, with its byte offset.

@@ -50,9 +50,10 @@ extension StatementRewriter {
     {
       // This reads the field only once in a record that does not match.
       let check = "\(RewriteFunctions.sameType)(\(value), 0, \(label(subject).sqlLiteral))"
-      let guarded =
-        "\(number)(\(value), 1) = \(edits.render(others[0].range)) AND \(check) = \(value)"
-      return edits.wrap(comparison.range, "(\(guarded) AND", ")")
+      let matches = "\(number)(\(value), 1) = \(edits.render(others[0].range))"
+      return edits.wrap(
+        comparison.range, "(CASE \(matches) WHEN 0 THEN 0 WHEN 1 THEN \(check) IS NOT NULL END AND",
+        ")")
     }
     let numbers = others.filter { !kinds[$0].isText }.map { edits.render($0.range) }
     let texts = others.filter { other in
@@ -70,15 +71,15 @@ extension StatementRewriter {
     edits.wrap(comparison.range, "(CASE \(checks.joined(separator: " ")) ELSE 1 END AND", ")")
   }
 
-  /// Whether a join of these columns meets the rows that differ only in type, as the indexes of a state make it do.
+  /// Whether a join of these values meets the rows that differ only in type, as the indexes of a state make it do.
   /// An ad-hoc statement fails because of the types of the whole fields instead.
-  private func findsBothSpellings(_ columns: [Expression]) -> Bool {
-    let origins = columns.map(names.origin(of:))
+  private func findsBothSpellings(_ values: [Expression]) -> Bool {
+    let origins = values.map(names.origin(of:))
     return connection.isExact && !connection.isTicket && !isAdHoc
       && origins.contains { declaredColumns.column(at: $0, names)?.type == nil }
       && origins.allSatisfy { origin in
-        guard case .column(_, let name) = origin else { return false }
-        return name == "_key" || !kinds.converts(origin)
+        if case .column(_, "_key") = origin { return true }
+        return kinds[origin] == .unknown && !kinds.converts(origin)
       }
   }
 

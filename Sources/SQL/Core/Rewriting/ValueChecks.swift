@@ -55,11 +55,6 @@ final class ValueProbe {
           + "u._key = CAST(o.user AS TEXT), or compare it with a field."
       ),
       (
-        types.contains(.bigNumber) && uses.contains(.ordered),
-        "numbers beyond 64 bits, which sort after all other values. Use CAST(... AS REAL) to order "
-          + "them by size."
-      ),
-      (
         types.contains(.text) && uses.contains(.milliseconds),
         "text but is compared with milliseconds. Convert it with ms(\(label))."
       ),

@@ -250,7 +250,7 @@ final class IndexedCopy: RowSupply {
     case .offset: body(.integer(row.offset))
     default:
       let slot = plan.scanner.pointee.slots[plan.slotOfField[column - TableColumns.firstField]]
-      SQLValue.decoding(json: slot.value, mayBeLong: slot.mayBeLong, body)
+      SQLValue.decoding(json: slot.value, mayBeLong: slot.longNumbers == .decimal, body)
     }
   }
 

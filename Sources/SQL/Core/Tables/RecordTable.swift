@@ -9,15 +9,11 @@ final class RecordTable {
   private(set) var plans: [ScanPlan] = []
   private var columns = TableColumns()
   private let source: any TableSource
-  /// The fields whose numbers keep all of their digits.
-  private let longFields: Set<String>
+  /// By the name of a field. The default is `rounded`.
+  var longNumbers: [String: FieldScanner.LongNumbers] = [:] { didSet { plans.forEach(markSlots) } }
   private unowned let connection: SQLConnection
 
-  init(
-    stream: String, internalName: String, source: any TableSource, longFields: Set<String>,
-    connection: SQLConnection
-  ) {
-    self.longFields = longFields
+  init(stream: String, internalName: String, source: any TableSource, connection: SQLConnection) {
     self.stream = stream
     self.internalName = internalName
     self.source = source
@@ -34,6 +30,20 @@ final class RecordTable {
       connection.handle, internalName, Self.module.pointer,
       Unmanaged.passUnretained(self).toOpaque())
     guard status == SQLITE_OK else { throw connection.takeError(status: status) }
+  }
+
+  private func markSlots(of plan: ScanPlan) {
+    let slots = plan.scanner.pointee.slots
+    for index in slots.indices where !longNumbers.isEmpty {
+      slots[index].longNumbers = longNumbers[slots[index].name.string] ?? .rounded
+    }
+  }
+
+  private func rejectOrdering(field: Int) -> Int32 {
+    let message =
+      "The field \(columns.fields[field].name) contains numbers beyond 64 bits, which cannot be "
+      + "ordered. Use CAST(... AS numeric), or declare the field as numeric."
+    return connection.isRetracting ? SQLITE_OK : connection.fail(SQLError(.failed, message))
   }
 
   private static func of(_ table: UnsafeMutablePointer<sqlite3_vtab>?) -> RecordTable {
@@ -56,11 +66,7 @@ final class RecordTable {
           stream: table.stream, columns: table.columns,
           acceptsConstraints: table.source.acceptsConstraints, hints: table.connection.hints,
           info: info))
-      if let slots = table.plans.last?.scanner.pointee.slots {
-        for index in slots.indices {
-          slots[index].mayBeLong = table.longFields.contains(slots[index].name.string)
-        }
-      }
+      table.plans.last.map(table.markSlots)
       if table.source.hasSingleRow {
         (info.pointee.estimatedRows, info.pointee.estimatedCost) = (1, 1)
       } else if table.source.isSmall {
@@ -109,7 +115,12 @@ final class RecordTable {
       }
     }
     module.xEof = { RecordCursor.at($0).pointee.isAtEnd ? 1 : 0 }
-    module.xColumn = { RecordCursor.at($0).pointee.setResult(of: $1, column: Int($2)) }
+    module.xColumn = { cursor, context, column in
+      let status = RecordCursor.at(cursor).pointee.setResult(of: context, column: Int(column))
+      guard status == SQLITE_MISMATCH else { return status }
+      return RecordTable.of(cursor?.pointee.pVtab).rejectOrdering(
+        field: Int(column) - TableColumns.firstField)
+    }
   }
 }
 
@@ -159,6 +170,7 @@ private struct RecordCursor {
     if let next = try supply?.nextRows() { rows = next }
   }
 
+  /// Returns `SQLITE_MISMATCH` for a number that cannot be ordered.
   @inline(always)
   mutating func setResult(of context: OpaquePointer?, column: Int) -> Int32 {
     guard let start = rows.baseAddress, index < rows.count, let scanner else { return SQLITE_OK }
@@ -177,19 +189,22 @@ private struct RecordCursor {
       isScanned = true
     }
     let json = scanner.pointee.slots[slot].value
-    let mayBeLong = scanner.pointee.slots[slot].mayBeLong
-    SQLValue.decoding(json: json, mayBeLong: mayBeLong) { value in
+    let longNumbers = scanner.pointee.slots[slot].longNumbers
+    var status = SQLITE_OK
+    SQLValue.decoding(json: json, mayBeLong: longNumbers == .decimal) { value in
       switch value {
-      case .json where json[0] <= UInt8(ascii: "9") && !mayBeLong:
-        scanner.pointee.slots[slot].types.insert(.bigNumber)
-      case .real where json.count > 18 && JSONNumber.significantDigits(of: json) > 17:
+      case .json where longNumbers == .ordered && json[0] <= UInt8(ascii: "9"):
+        status = SQLITE_MISMATCH
+      case .real
+      where json.count > 18 && JSONNumber.significantDigits(of: json) > 17:
+        if longNumbers == .verbatim { return SQLValue.json(json).setResult(of: context) }
         scanner.pointee.slots[slot].types.insert(.roundedNumber)
       case .text: scanner.pointee.slots[slot].hasReadText = true
       default: break
       }
       value.setResult(of: context)
     }
-    return SQLITE_OK
+    return status
   }
 
   private static func setResult(of context: OpaquePointer?, metadata column: Int, of row: RecordRow)

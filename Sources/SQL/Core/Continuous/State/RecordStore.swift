@@ -257,7 +257,9 @@ final class RecordStore: TableSource {
     let name =
       TableColumns.Metadata(rawValue: column)?.name
       ?? columns.fields[column - TableColumns.firstField].name
-    let mayBeLong = plan.scanner.pointee.slots.contains { $0.mayBeLong && $0.name.string == name }
+    let mayBeLong = plan.scanner.pointee.slots.contains {
+      $0.longNumbers == .decimal && $0.name.string == name
+    }
     return "x'\(((mayBeLong ? [RecordHash.longMarker] : []) + name.utf8).hexText)'"
   }
 
