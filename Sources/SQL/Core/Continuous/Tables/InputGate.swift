@@ -234,17 +234,28 @@ package final class InputGate {
       let applied = try state.get(appliedKey) ?? null
       guard applied != value else { continue }
       try state.put(appliedKey, value)
-      let ends = [applied, value].map { json in
-        var end = start(UInt8(index))
-        guard isOrdered(applied), isOrdered(value) else { return end }
-        json.withUnsafeReadableBytes { SQLValue.decoding(json: $0) { end.writeSortKey($0) } }
-        return end
-      }.sortedByKey(\.self)
+      let prefix = start(UInt8(index))
+      guard isOrdered(applied), isOrdered(value) else {
+        passed.append(KeyRange(prefix: prefix))
+        continue
+      }
+      let ends = [applied, value].map { Self.entries(near: $0, after: prefix) }.sortedByKey(\.start)
+      let areApart = ends[0].end.rawBytes.precedes(ends[1].start.rawBytes)
       passed +=
-        threshold.isEquality && ends[0] != ends[1]
-        ? ends.map(KeyRange.init(prefix:))
-        : [KeyRange(start: ends[0], end: KeyRange(prefix: ends[1]).end)]
+        threshold.isEquality && areApart ? ends : [KeyRange(start: ends[0].start, end: ends[1].end)]
     }
     return passed
+  }
+
+  /// The entries that can equal a JSON value. The entry of a long decimal has a real, which can be off by a rounding.
+  private static func entries(near json: ByteBuffer, after prefix: ByteBuffer) -> KeyRange {
+    let keys = [-4.0, 4.0].map { steps in
+      var key = prefix
+      SQLValue.decoding(json: json.rawBytes) { value in
+        key.writeSortKey(value.number.map { .real($0 + steps * $0.ulp) } ?? value)
+      }
+      return key
+    }
+    return KeyRange(start: keys[0], end: KeyRange(prefix: keys[1]).end)
   }
 }
