@@ -26,6 +26,10 @@ class Trouble:
     """Seconds that each answer comes later, at most."""
     lose: float = 0
     """The server gets this share of the requests, and the connection ends before a byte of the answer."""
+    lose_containing: str | None = None
+    """Like `lose`, for every request whose body contains this text."""
+    lose_once: bool = False
+    """Like `lose`, for the first request with each body."""
     cut: float = 0
     """The connection ends in the middle of the answer."""
     drop: float = 0
@@ -52,6 +56,7 @@ class Proxy:
         """The acknowledgements that were sent to the server, and whose successful response was not passed on."""
         self.port = 0
         self._random = random.Random(seed)
+        self._lost_bodies: set[bytes] = set()
         self._loop = asyncio.new_event_loop()
         self._connections: set[asyncio.Task[None]] = set()
         ready = threading.Event()
@@ -145,6 +150,11 @@ class Proxy:
             if self.trouble.silent:
                 await asyncio.sleep(3600)
             if chance.random() < trouble.lose:
+                return
+            if trouble.lose_containing is not None and trouble.lose_containing.encode() in body:
+                return
+            if trouble.lose_once and body not in self._lost_bodies:
+                self._lost_bodies.add(body)
                 return
             cuts = chance.random() < trouble.cut
             await self._answer(server, writer, start, cuts)

@@ -257,6 +257,8 @@ class Stage:
             time.sleep(step.get("long", step["pause"]) if self.is_long else step["pause"])
         elif "settled" in step:
             self.wait_settled()
+        elif "stored" in step:
+            self.wait_stored(step["stored"])
         elif "revoke" in step:
             self.ask("DELETE", "/v1/tokens/player")
         elif step.get("stream") == "replace":
@@ -319,6 +321,13 @@ class Stage:
             if time.monotonic() > deadline:
                 raise Broken(f"the subscription still has unsettled records: {status}")
             time.sleep(0.1)
+
+    def wait_stored(self, number: int) -> None:
+        deadline = time.monotonic() + PATIENCE
+        while not any(record["value"]["n"] == number for record in self.records()):
+            if time.monotonic() > deadline:
+                raise Broken(f"record {number} was not stored within {PATIENCE} s")
+            time.sleep(0.02)
 
     def records(self) -> Iterator[dict[str, typing.Any]]:
         path = "/v1/streams/s/records?limit=10000&max_bytes=8388608"

@@ -873,6 +873,12 @@ export class Producer {
   #counts = { accepted: 0, finished: 0, flushed: 0 };
   #identity = { id: `js-${randomId()}`, epoch: 1, sequence: 0 };
   /**
+   * Set while a rejected batch may be stored under the current sequence number of `epoch`. Its parts are sent only with
+   * that number, which the server accepts only if the batch is not stored.
+   * @type {{error: MillraceError, epoch: number} | undefined}
+   */
+  #doubt;
+  /**
    * The first failure since the last flush.
    * @type {MillraceError | undefined}
    */
@@ -1009,6 +1015,9 @@ export class Producer {
       }
       this.#queuedBytes -= bytes;
       const error = await this.#send(this.#queue.splice(0, count));
+      // If the server accepted no part of the batch, the sequence number may be used.
+      if (this.#doubt?.epoch === this.#identity.epoch) this.#startEpoch();
+      this.#doubt = undefined;
       if (!(error instanceof Problem && [401, 403, 404].includes(error.status))) continue;
       // The queued records would fail too, and a server throttles a client that repeats an invalid token.
       this.#queuedBytes = 0;
@@ -1026,6 +1035,7 @@ export class Producer {
   async #send(batch) {
     const [identity, { signal }, { giveUpAfterMs }] = [this.#identity, this.#aborting, this.#options];
     const retryForMs = batch[0].acceptedAt + giveUpAfterMs - now();
+    if (this.#doubt && this.#doubt.epoch !== identity.epoch) return this.#finish(batch, this.#doubt.error);
     if (signal.aborted)
       return this.#finish(batch, new MillraceError("aborted", "The producer was aborted before it sent the record."));
     if (retryForMs <= 0)
@@ -1040,26 +1050,37 @@ export class Producer {
       const plan = { method: "POST", path: this.#path, body, headers, retryForMs, deduplicatedForMs, signal };
       const response = await this.#transport.json(plan);
       identity.sequence += 1;
+      this.#doubt = undefined;
       this.#finish(batch, response.body);
     } catch (cause) {
       const error = cause instanceof MillraceError ? cause
         : new MillraceError("aborted", "The append was interrupted before its response.", { applied: "maybe", cause });
       if (!BAD_CONTENT.includes(error.code)) {
         // A new epoch fences the failed request, which could otherwise still be stored after later records.
-        [identity.epoch, identity.sequence] = [identity.epoch + 1, 0];
-      } else if (batch.length > 1) {
-        await this.#send(batch.slice(0, batch.length >> 1));
-        return this.#send(batch.slice(batch.length >> 1));
+        this.#startEpoch();
+      } else {
+        if (this.#doubt) error.applied = "maybe";
+        else if (error.applied !== "no") this.#doubt = { error, epoch: identity.epoch };
+        if (batch.length > 1) {
+          await this.#send(batch.slice(0, batch.length >> 1));
+          return this.#send(batch.slice(batch.length >> 1));
+        }
       }
       this.#finish(batch, error);
       return error;
     }
   }
 
+  #startEpoch() {
+    this.#identity.epoch += 1;
+    this.#identity.sequence = 0;
+  }
+
   /** @param {BufferedRecord[]} batch @param {Appended | MillraceError} outcome */
   #finish(batch, outcome) {
     const { onError } = this.#options;
     if (outcome instanceof MillraceError) {
+      if (this.#doubt && outcome.applied === "no") outcome = this.#doubt.error;
       if (!onError && !this.#failure) this.#transport.warn(`An append to ${this.#path} failed: ${outcome.message}`);
       this.#failure ??= outcome;
     }

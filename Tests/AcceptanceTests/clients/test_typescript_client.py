@@ -15,7 +15,8 @@ from run import play, scenarios  # noqa: E402
 
 from conda import install  # noqa: E402
 
-QUICK = ("produce", "resume", "redelivery", "drain", "bad-records", "abandoned", "token-function", "mistakes")
+QUICK = ("produce", "resume", "redelivery", "drain", "bad-records", "abandoned", "token-function", "mistakes",
+         "late-columns")
 """The long suite plays the other scenarios too."""
 pytestmark = pytest.mark.single
 

@@ -232,7 +232,10 @@ produce(Name, #{<<"batch">> := Batch} = Command, N, Began, Told, HasFailed) ->
             end;
         _ -> {Told, N}
     end,
-    Bad = bad(maps:get(integer_to_binary(N), maps:get(<<"bad">>, Command, #{}), none)),
+    Bad = case maps:get(integer_to_binary(N), maps:get(<<"bad">>, Command, #{}), none) of
+        <<"field">> -> #{value => {json, <<"{\"n\":", (integer_to_binary(N))/binary, ",\"undeclared\":true}">>}};
+        Defect -> bad(Defect)
+    end,
     _ = case millrace_producer:append_async(Name, maps:merge(record(Command, N), Bad), Notify) of
         ok -> ok;
         Error when map_size(Bad) > 0 -> Told ! {millrace, N, Error}

@@ -101,7 +101,10 @@ async def produce(command: Command) -> dict[str, Any]:
         ) as producer:
             for number in numbers(command):
                 arguments: dict[str, Any] = dict(zip(("value", "key"), record(command, number)))
-                arguments.update(BAD_RECORDS.get(command.get("bad", {}).get(str(number)), {}))
+                defect = command.get("bad", {}).get(str(number))
+                arguments.update(BAD_RECORDS.get(defect, {}))
+                if defect == "field":
+                    arguments["value"] = {"n": number, "undeclared": True}
                 try:
                     delivery = await producer.append(**arguments)
                 except (TypeError, ValueError):

@@ -28,8 +28,10 @@ const report = (command, event) => console.log(JSON.stringify({ as: command.as, 
 const milliseconds = seconds => seconds && 1000 * seconds;
 
 function* records({ first = 0, records: count, size = 100, keys, bad = {} }) {
-  for (let n = first; n < first + count; n++)
-    yield { n, value: { n, pad: "x".repeat(size) }, key: `k${n % keys}`, ...BAD_RECORDS[bad[n]] };
+  for (let n = first; n < first + count; n++) {
+    const value = bad[n] === "field" ? { n, undeclared: true } : { n, pad: "x".repeat(size) };
+    yield { n, value, key: `k${n % keys}`, ...BAD_RECORDS[bad[n]] };
+  }
 }
 
 function connect(command) {

@@ -57,7 +57,10 @@
 -record(batch, {
     number :: non_neg_integer(), units = [] :: [unit()], count = 0 :: non_neg_integer(), size = 0 :: non_neg_integer(),
     cost = 0 :: non_neg_integer(), since :: integer(), sequence = 0 :: non_neg_integer(),
-    largest = 0 :: non_neg_integer(), is_exclusive = false :: boolean()}).
+    largest = 0 :: non_neg_integer(), is_exclusive = false :: boolean(),
+    %% For a part of a rejected batch that may be stored under `sequence', the error of that batch. Such parts are first
+    %% in the queue, and are sent only with that number, which the server accepts only if the batch is not stored.
+    doubt = none :: none | millrace_client:failure()}).
 -type unit() :: {Count :: pos_integer(), Cost :: pos_integer(), binary(), notify(), Largest :: non_neg_integer()}.
 %% The records of one call, with the size of the largest one.
 
@@ -358,7 +361,12 @@ seal(#state{open = Batch, sealed = Sealed, number = Number} = State) ->
 %% Sends the batches that are full or due, as far as the limit of requests in flight allows.
 pump(#state{is_torn = true, flying = Flying} = State) when map_size(Flying) > 0 -> State;
 pump(#state{is_torn = true, epoch = Epoch} = State) ->
-    pump(State#state{is_torn = false, proven = {0, 0, 0}, epoch = Epoch + 1, sequence = 0});
+    case queue:out(State#state.sealed) of
+        %% A new epoch could store these records a second time.
+        {{value, #batch{doubt = #{} = Doubt} = Part}, Rest} ->
+            pump(report(Part, {error, Doubt}, State#state{sealed = Rest}));
+        _ -> pump(State#state{is_torn = false, proven = {0, 0, 0}, epoch = Epoch + 1, sequence = 0})
+    end;
 pump(#state{flying = Flying} = State) when map_size(Flying) >= ?UNDER_WAY_MAX -> State;
 pump(#state{flying = Flying, sequence = Sequence, sealed = Sealed} = State) ->
     %% The server remembers five sequence numbers, so the oldest request in flight limits the window.
@@ -399,7 +407,11 @@ launch(#batch{since = Since} = Batch, #state{settings = #{give_up_after := Limit
             Failure = millrace_client:failure(unreachable, "the record was not sent within ~b ms", [Limit], no),
             settled(Batch, {error, Failure}, State);
         false ->
-            #state{sequence = Sequence, epoch = Epoch, id = Id, flying = Flying} = State,
+            #state{epoch = Epoch, id = Id, flying = Flying} = State,
+            Sequence = case Batch of
+                #batch{doubt = none} -> State#state.sequence;
+                _ -> Batch#batch.sequence
+            end,
             Headers = [
                 {<<"Content-Type">>, <<"application/vnd.millrace.records+json">>}, {<<"Producer-Id">>, Id},
                 {<<"Producer-Epoch">>, integer_to_binary(Epoch)}, {<<"Producer-Seq">>, integer_to_binary(Sequence)}],
@@ -486,6 +498,8 @@ appended(#{body := Body}) ->
     end.
 
 %% Delivers the result of a batch. Its buffer space is released when its callbacks have returned.
+report(#batch{doubt = #{} = Doubt} = Batch, {error, #{applied := no}}, State) ->
+    report(Batch#batch{doubt = none}, {error, Doubt}, State);
 report(#batch{units = Units, count = Count, cost = Cost, number = Number}, Result, State) ->
     Targets = lists:reverse([Notify || {_, _, _, Notify, _} <- Units]),
     Noted = case Result of
@@ -582,15 +596,23 @@ release(Cost, #state{buffer = Buffer, room = Room} = State) ->
         false -> grant(State)
     end.
 
+settled(#batch{doubt = #{}} = Batch, {ok, _} = Result, #state{sealed = Sealed} = State) ->
+    Cleared = queue:from_list([Part#batch{doubt = none} || Part <- queue:to_list(Sealed)]),
+    settled(Batch#batch{doubt = none}, Result, State#state{sealed = Cleared});
 settled(#batch{count = Count, size = Size, largest = Largest} = Batch, {ok, _} = Result, State) ->
     {CountMax, SizeMax, LargestMax} = State#state.proven,
     Proven = {max(Count, CountMax), max(Size, SizeMax), max(Largest, LargestMax)},
     report(Batch, Result, State#state{proven = Proven});
-settled(#batch{sequence = Sequence} = Batch, {error, #{code := Code}} = Result, #state{sequence = Next} = State)
+settled(#batch{sequence = Sequence} = Batch, {error, #{code := Code} = Failure}, #state{sequence = Next} = State)
   when Sequence =:= Next - 1,
        Code =:= record_too_large orelse Code =:= body_too_large orelse Code =:= batch_too_large orelse Code =:= bad_json
        orelse Code =:= bad_value orelse Code =:= wrong_type orelse Code =:= column_mismatch ->
-    isolate(Batch, Result, State#state{sequence = Sequence, proven = {0, 0, 0}});
+    Unproven = State#state{proven = {0, 0, 0}},
+    case {Batch#batch.doubt, Failure} of
+        {none, #{applied := no}} -> isolate(Batch, {error, Failure}, Unproven#state{sequence = Sequence});
+        {none, _} -> isolate(Batch#batch{doubt = Failure}, {error, Failure}, Unproven);
+        _ -> isolate(Batch, {error, Failure#{applied := 'maybe'}}, Unproven)
+    end;
 settled(Batch, {error, Failure}, State) ->
     Noted = report(Batch, {error, Failure}, State#state{is_torn = true}),
     Others = Failure#{applied := no},
@@ -604,11 +626,18 @@ settled(Batch, {error, Failure}, State) ->
     end.
 
 %% Retries each half of a rejected batch, until only the calls with invalid records have failed.
-isolate(#batch{units = [_]} = Batch, Result, State) -> report(Batch, Result, State);
-isolate(#batch{units = Units, number = Number, since = Since}, _, #state{sealed = Sealed} = State) ->
+isolate(#batch{units = [_], doubt = none} = Batch, Result, State) -> report(Batch, Result, State);
+isolate(#batch{units = [_]} = Batch, Result, State) ->
+    case queue:peek(State#state.sealed) of
+        {value, #batch{doubt = #{}}} -> report(Batch, Result, State);
+        %% The server accepted no part of the batch, so its sequence number may be a gap.
+        _ -> report(Batch, Result, State#state{is_torn = true})
+    end;
+isolate(#batch{units = Units, number = Number, since = Since} = Batch, _, #state{sealed = Sealed} = State) ->
+    #batch{sequence = Sequence, doubt = Doubt} = Batch,
     Halves = tuple_to_list(lists:split(length(Units) div 2, Units)), % the newer half first
     State#state{sealed = lists:foldl(fun(Half, Queue) ->
-        Empty = #batch{number = Number, since = Since, is_exclusive = true},
+        Empty = #batch{number = Number, since = Since, is_exclusive = true, sequence = Sequence, doubt = Doubt},
         queue:in_r(lists:foldr(fun put_unit/2, Empty, Half), Queue)
     end, Sealed, Halves)}.
 

@@ -60,6 +60,8 @@ class _Batch:
         self.is_exclusive = is_exclusive
         self.sent_at = math.inf
         """The wall-clock time at which the first request started."""
+        self.doubt: errors.MillraceError | None = None
+        """For a part of a rejected batch that may be stored under `sequence`, the error of that batch."""
 
 
 class Producer:
@@ -76,6 +78,8 @@ class Producer:
     #   its valid records can be sent again before any later record.
     # - Unless the stream is known to have no columns, every batch is the only one in flight, because the server can
     #   reject any of them for a record that does not fit.
+    # - Batches with a `doubt` are parts of one batch, and precede all other unsent batches. They are sent only with its
+    #   sequence number, which the server accepts only if that batch is not stored.
 
     def __init__(
         self, transport: Transport, stream: str, path: str, *, producer_id: str, epoch: int, batch_records: int,
@@ -391,8 +395,9 @@ class Producer:
                 wanted > proven for wanted, proven in zip(batch.extent, self._proven))
             if batch.is_exclusive and self._in_flight:
                 break
-            batch.sequence = self._sequence
-            self._sequence += 1
+            if batch.doubt is None:
+                batch.sequence = self._sequence
+                self._sequence += 1
             self._start_request(batch)
             self._formed.popleft()
         if not self._has_pending:
@@ -506,6 +511,9 @@ class Producer:
             self._may_pipeline = False
         if isinstance(result, Appended):
             self._is_known = True
+            if batch.doubt is not None:
+                for part in self._formed:
+                    part.doubt = None
             self._proven = tuple(map(max, self._proven, batch.extent))
             self._stored += len(batch.deliveries)
             self._finish(batch, Stored(result, [one._key for one in batch.deliveries], self._id, batch.sequence))
@@ -518,18 +526,32 @@ class Producer:
 
     def _isolate(self, batch: _Batch, error: errors.MillraceError) -> None:
         """Retries each half of a rejected batch, until only the invalid records have failed."""
-        self._sequence, self._proven = batch.sequence, (0, 0, 0)
+        self._proven = (0, 0, 0)
+        doubt = batch.doubt or (None if error.applied == "no" else error)
+        if doubt is None:
+            self._sequence = batch.sequence
         half = len(batch.deliveries) // 2
         if not half:
+            if doubt is not None:
+                error.applied = "maybe"
+                if not self._has_doubt:
+                    # The number may be used or unused. The server does not wait for a gap of this size.
+                    self._sequence += UNDER_WAY_MAX
             self._fail(batch, error)
             return
         if error.code == "batch_too_large":
             self._batch_records = min(self._batch_records, half)
         elif error.code == "body_too_large":
             self._batch_bytes = min(self._batch_bytes, batch.size // 2)
-        self._formed.appendleft(_Batch(batch.deliveries[half:], batch.first + half, is_exclusive=True))
-        self._formed.appendleft(_Batch(batch.deliveries[:half], batch.first, is_exclusive=True))
+        for deliveries, first in (batch.deliveries[half:], batch.first + half), (batch.deliveries[:half], batch.first):
+            part = _Batch(deliveries, first, is_exclusive=True)
+            part.sequence, part.doubt = batch.sequence, doubt
+            self._formed.appendleft(part)
         del self._in_flight[batch]
+
+    @property
+    def _has_doubt(self) -> bool:
+        return bool(self._formed) and self._formed[0].doubt is not None
 
     def _request_failed(self, batch: _Batch, error: errors.MillraceError) -> None:
         if error.code in BAD_CONTENT:
@@ -542,6 +564,8 @@ class Producer:
             # The server may or may not have recorded this sequence number, so the next request starts a new epoch.
             self._epoch, self._sequence = self._epoch + 1, 0
         self._fail(batch, error)
+        while batch.doubt is not None and self._has_doubt:
+            self._fail(self._formed.popleft(), batch.doubt)
         if isinstance(error, errors.StaleProducer):
             self._fail_unsent(error)
 
@@ -567,6 +591,8 @@ class Producer:
             self._fail(self._formed.popleft(), error)
 
     def _fail(self, batch: _Batch, error: errors.MillraceError) -> None:
+        if batch.doubt is not None and error.applied == "no":
+            error = batch.doubt
         count = len(batch.deliveries)
         self._failures.add(error, count)
         if self._on_error is None and self._closing is None and time.monotonic() - self._logged_at > LOG_INTERVAL:
