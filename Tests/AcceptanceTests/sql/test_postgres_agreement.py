@@ -71,7 +71,8 @@ class Comparison:
         names = [*TABLES, "markers"]
         for name in names:
             self.server.create(name, {"table": True, "shards": 2 if name == "orders" else 1})
-        self.server.connect("shop", "source-postgres", {**config, "follow": True, "replication": {"method": "cdc"}},
+        replication = {"method": "cdc", "slot": config["database"]}
+        self.server.connect("shop", "source-postgres", {**config, "follow": True, "replication": replication},
                             streams=[{"name": name, "stream": name} for name in names])
 
     def change_rows(self, share):

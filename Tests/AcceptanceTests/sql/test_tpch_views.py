@@ -47,7 +47,8 @@ def capture(server, config):
     names = [*SIZES, "markers"]
     for name in names:
         server.create(name, {"table": True})
-    server.connect("tpch", "source-postgres", {**config, "follow": True, "replication": {"method": "cdc"}},
+    replication = {"method": "cdc", "slot": config["database"]}
+    server.connect("tpch", "source-postgres", {**config, "follow": True, "replication": replication},
                    streams=[{"name": name, "stream": name} for name in names])
 
 

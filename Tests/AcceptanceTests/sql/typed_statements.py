@@ -178,6 +178,8 @@ STATEMENTS = [
     "SELECT a.id, rank() OVER (ORDER BY {order}) AS x, sum({decimal}) OVER (ORDER BY a.id) AS y FROM orders a",
     "SELECT a.id, sum({long}) OVER (ORDER BY a.id ROWS 2 PRECEDING) AS x, max({long}) OVER (PARTITION BY a.email) AS y "
     "FROM orders a",
+    "SELECT a.id FROM (SELECT * FROM (SELECT * FROM orders UNION ALL SELECT * FROM customers) u) a "
+    "WHERE {long_column} > 1.5",
     "SELECT a.id, (SELECT b.qty FROM customers b WHERE b.id = a.ref) AS x FROM orders a ORDER BY x, a.id"]
 
 

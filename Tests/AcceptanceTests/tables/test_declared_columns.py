@@ -229,6 +229,12 @@ def test_an_integer_is_not_compared_with_text_that_has_a_fraction(server):
     create(server, "queries", "q", "SELECT * FROM t", into="out", key="account")
 
 
+def test_a_number_that_replaces_declared_text_stays_a_number(server):
+    server.create("t", {"columns": {"name": "text"}})
+    append(server, "t", [{}])
+    assert run(server, "SELECT min(coalesce(name, 5)), max(coalesce(name, '5')) FROM t")["rows"] == [[5, "5"]]
+
+
 def test_a_join_of_text_with_the_same_number_fails_until_the_row_is_corrected(server):
     for table in "users", "orders":
         server.create(table, {"table": True})

@@ -43,7 +43,7 @@ final class ExpressionTypes {
   let names: NameResolver
   private let tables: Tables
   private var known: [ObjectIdentifier: SQLType] = [:]
-  private var caseless: [ObjectIdentifier: Bool] = [:]
+
   private lazy var hasCaselessColumns = inputs.contains {
     $0.columns.contains(where: \.ignoresCase)
   }
@@ -87,20 +87,35 @@ final class ExpressionTypes {
 
   /// Whether the value can be that of a column whose source ignores case.
   func ignoresCase(_ value: Expression) -> Bool {
-    guard hasCaselessColumns, depth < Self.depthMax else { return false }
-    if let known = caseless[ObjectIdentifier(value)] { return known }
-    depth += 1
-    defer { depth -= 1 }
-    caseless[ObjectIdentifier(value)] = false
-    var sources = ValueKinds.alternatives(of: value)
-    if [.column, .subquery].contains(value.kind),
-      case .expressions(let arms) = names.origin(of: value)
-    {
-      sources = arms
+    hasCaselessColumns && choices(of: value).contains { column(of: $0)?.ignoresCase == true }
+  }
+
+  /// Whether a statement with declared columns can rely on the value being text or NULL.
+  func isDeclaredText(_ value: Expression) -> Bool {
+    guard self[value] == .text || ignoresCase(value),
+      inputs.contains(where: { !$0.columns.isEmpty })
+    else { return false }
+    return choices(of: value).allSatisfy { choice in
+      self[choice] == .text || column(of: choice)?.ignoresCase == true
+        || choice.kind == .literal
+          && (choice.name == "null" || names.tokens[choice.token].kind == .string)
     }
-    let result = column(of: value)?.ignoresCase ?? sources.contains(where: ignoresCase)
-    caseless[ObjectIdentifier(value)] = result
-    return result
+  }
+
+  /// The expressions among which `CASE`, `coalesce`, `UNION` and similar forms choose the value.
+  private func choices(of value: Expression) -> [Expression] {
+    var (pending, seen, found) = ([value], Set<ObjectIdentifier>(), [Expression]())
+    while let next = pending.popLast() {
+      guard seen.insert(ObjectIdentifier(next)).inserted else { continue }
+      var sources = ValueKinds.alternatives(of: next)
+      if [.column, .subquery].contains(next.kind),
+        case .expressions(let arms) = names.origin(of: next)
+      {
+        sources = arms
+      }
+      if sources.isEmpty { found.append(next) } else { pending += sources }
+    }
+    return found
   }
 
   /// The type that a cast names.

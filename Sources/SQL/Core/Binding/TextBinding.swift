@@ -8,7 +8,7 @@ extension Binder {
   }
 
   func isDeclaredText(_ value: Expression) -> Bool {
-    ignoresCase(value) || !isTicket && types[value] == .text
+    !isTicket && types.isDeclaredText(value)
   }
 
   func lowercased(_ value: Expression) -> Fragment { "unicode_lower(\(value))" }

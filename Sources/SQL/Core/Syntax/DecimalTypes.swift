@@ -138,6 +138,13 @@ package final class DecimalTypes {
     {
       return type
     }
+    // A `*` over a UNION of stars hides where a column comes from, but keeps its name.
+    if isExact, case .unknown = origin, let source = names.source(of: reference),
+      names.subquery(of: source) != nil, case let name = names.tokens[reference.token].text,
+      columns.contains(where: { $0.name == name && $0.mayBeLong })
+    {
+      return NumberType(scale: DeclaredColumn.anyScale, isDeclared: true, mayBeLong: true)
+    }
     // The columns of a view's group.
     let kind = kinds[reference]
     return NumberType(
