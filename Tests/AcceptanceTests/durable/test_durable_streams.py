@@ -42,6 +42,27 @@ def test_the_model_holds_across_crashes(fresh):
             model.check(path)
 
 
+def test_a_fork_of_forks_keeps_its_offsets_after_its_ancestors_are_deleted(fresh):
+    def fork(path, source):
+        stream = Durable(server, path)
+        stream.create(None, {"Stream-Forked-From": source.path})
+        return stream
+
+    server = fresh().start()
+    origin = Durable(server, "origin")
+    origin.create(b"a")
+    first = fork("first", origin)
+    assert origin.request("DELETE").status == 204
+    server.kill()
+    server.start()
+    third = fork("third", fork("second", first))
+    tail = third.append(b"b")
+    server.kill()
+    server.start()
+    content, last = third.read()
+    assert (content, last.headers[NEXT]) == (b"ab", tail)
+
+
 def test_a_path_is_a_native_stream_without_retention(server, name):
     stream = Durable(server, f"{name}/a%2Fb", JSON)
     stream.create([{"n": 1}, [2]], {"Stream-TTL": "3600"})

@@ -23,16 +23,28 @@ extension Engine {
       time > previousID && time < StartHistory.idMax
       ? time : previousID + 1 + UInt64(random)
     if stored != nil { catalog.shardIDs.skip(Int(random)) }
-    var result = ByteBuffer()
-    result.writePeer(number: id)
-    result.writePeer(list: streams(prefix: "", after: nil, limit: .max)) { buffer, stream in
+    let all = streams(prefix: "", after: nil, limit: .max)
+    var recorded: [UInt64: StartHistory] = [:]
+    for stream in all {
       var history =
         histories[stream.incarnation] ?? stream.spec.lifecycle.fork?.starts(among: histories)
         ?? StartHistory()
       history.record(id: id, tails: stream.shards.map(\.tail))
-      stream.starts = history
-      buffer.writePeer(number: stream.incarnation)
-      history.write(into: &buffer)
+      (stream.starts, recorded[stream.incarnation]) = (history, history)
+    }
+    // A later fork of a fork can name only deleted ancestors, so each keeps the longest history that it has passed on.
+    let inherited = all.flatMap { fork in
+      (fork.spec.lifecycle.fork?.writers ?? []).map { (fork: fork, writer: $0) }
+    }
+    for (fork, writer) in inherited.sorted(by: { $0.writer.end > $1.writer.end })
+    where recorded[writer.incarnation] == nil {
+      recorded[writer.incarnation] = fork.starts.inherited(before: writer.end)
+    }
+    var result = ByteBuffer()
+    result.writePeer(number: id)
+    result.writePeer(list: recorded.sorted { $0.key < $1.key }) { buffer, entry in
+      buffer.writePeer(number: entry.key)
+      entry.value.write(into: &buffer)
     }
     return result
   }

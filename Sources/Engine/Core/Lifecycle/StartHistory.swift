@@ -94,14 +94,16 @@ extension Stream {
 }
 
 extension StreamFork {
-  /// Repeats what the fork inherited when it was created, from its nearest source that existed at the previous start.
+  /// The streams that appended the fork's inherited records, newest first, each with the end of its records.
+  package var writers: [(incarnation: UInt64, end: Offset)] {
+    let incarnations = [origin] + branches.map(\.incarnation)
+    return zip(incarnations, branches.map(\.offset) + [offset]).reversed().map { ($0, $1) }
+  }
+
+  /// Repeats what the fork inherited when it was created, from its nearest source that the previous start recorded.
   package func starts(among histories: [UInt64: StartHistory]) -> StartHistory? {
-    var end = offset
-    if let history = histories[sourceIncarnation] { return history.inherited(before: end) }
-    for branch in branches.reversed() {
-      if let history = histories[branch.incarnation] { return history.inherited(before: end) }
-      end = branch.offset
-    }
-    return histories[origin]?.inherited(before: end)
+    ([(sourceIncarnation, offset)] + writers).lazy.compactMap { incarnation, end in
+      histories[incarnation]?.inherited(before: end)
+    }.first
   }
 }
