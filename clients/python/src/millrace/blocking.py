@@ -6,12 +6,10 @@ import asyncio
 import atexit
 import concurrent.futures
 import contextlib
-import contextvars
 import functools
 import inspect
 import math
 import os
-import queue
 import sys
 import threading
 import time
@@ -24,7 +22,7 @@ from . import producer as producing
 from . import reader as reading
 from .arguments import check_function, check_integer
 from .client import AsyncClient
-from .dispatch import InvalidHandler
+from .dispatch import InvalidHandler, ThreadDispatcher
 from .shutdown import EXIT_TIMEOUT
 
 if TYPE_CHECKING:
@@ -137,48 +135,16 @@ def _close_consumers() -> None:
     concurrent.futures.wait(closing, EXIT_TIMEOUT)
 
 
-class _Workers:
-    """Threads that run a consumer's handler. Unlike a `ThreadPoolExecutor`, they outlive the main thread."""
-
-    def __init__(self, handler: Callable[[Message], object], count: int) -> None:
-        self._handler = handler
-        self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._threads = [
-            threading.Thread(target=self._work, name=f"millrace-worker_{number}", daemon=True)
-            for number in range(count)]
-        for thread in self._threads:
-            thread.start()
-
-    def _work(self) -> None:
-        for job in iter(self._jobs.get, None):
-            job()
-
-    async def handle(self, message: Message) -> None:
-        context = contextvars.copy_context()
-        # Exceptions are passed as results, because asyncio gives `StopIteration` and others a special meaning.
-        future: concurrent.futures.Future[tuple[object, BaseException | None]] = concurrent.futures.Future()
-
-        def job() -> None:
-            if future.set_running_or_notify_cancel():
-                try:
-                    future.set_result((context.run(self._handler, message), None))
-                except BaseException as error:
-                    future.set_result((None, error))
-
-        self._jobs.put(job)
-        result, error = await asyncio.wrap_future(future)
-        if error is not None:
-            raise error
-        if inspect.iscoroutine(result):
-            result.close()
-        elif not inspect.isawaitable(result) or isinstance(result, (consuming.Settling, producing.Delivery)):
-            InvalidHandler.check_result(result)
-            return
+def _call_handler(handler: Callable[[Message], object], message: Message) -> None:
+    """Raises `InvalidHandler` if the handler returns work that it has not done, such as a coroutine."""
+    result = handler(message)
+    if result is None or isinstance(result, (consuming.Settling, producing.Delivery)):
+        return
+    if inspect.iscoroutine(result):
+        result.close()
+    if inspect.isawaitable(result):
         raise InvalidHandler("the handler returned an awaitable, which Client cannot run; use AsyncClient")
-
-    def close(self) -> None:
-        for _ in self._threads:
-            self._jobs.put(None)
+    InvalidHandler.check_result(result)
 
 
 def _waiting(
@@ -416,8 +382,9 @@ class Consumer:
         check_function("handler", handler, 1)
         check_integer("parallel", parallel, 1)
         self._core._check_process()
-        with contextlib.closing(_Workers(handler, parallel)) as workers:
-            work = self._thread.submit(self._core._run(workers.handle, parallel))
+        dispatcher = ThreadDispatcher(self._core, functools.partial(_call_handler, handler), parallel)
+        with contextlib.closing(dispatcher):
+            work = self._thread.submit(self._core._run(dispatcher, parallel))
             try:
                 failure = self._thread.wait(work)
             except BaseException:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Callable
 from . import errors, shutdown
 from .arguments import check_function, check_integer, check_number, check_text, check_timeout
 from .decoding import decode_page
-from .dispatch import Dispatcher
+from .dispatch import Dispatcher, TaskDispatcher
 from .records import Record
 
 if TYPE_CHECKING:
@@ -209,6 +209,16 @@ class Consumer:
 
     async def __anext__(self) -> Message:
         """Waits for the next message and marks it as in progress. The iteration ends after `stop`."""
+        self._start_pulling()
+        while not self._is_stopping:
+            message = self.take()
+            if message is not None:
+                return message
+            await self._wait_for_change()
+        raise StopAsyncIteration
+
+    def _start_pulling(self) -> None:
+        """Starts the background tasks on the first call."""
         self._check_process()
         if asyncio.get_running_loop() is not self._loop:
             raise errors.Closed("the consumer belongs to another event loop; create a new consumer")
@@ -217,15 +227,13 @@ class Consumer:
             self._keeping = self._loop.create_task(self._keep())
             for task in (self._pulling, self._keeping):
                 task.add_done_callback(self._background_ended)
-        while not self._is_stopping:
-            message = self.take()
-            if message is not None:
-                return message
-            if self._failure is not None:
-                raise self._failure
-            self._changed.clear()
-            await self._changed.wait()
-        raise StopAsyncIteration
+
+    async def _wait_for_change(self) -> None:
+        """Waits until messages arrive or the consumer stops. Raises the failure of a background task."""
+        if self._failure is not None:
+            raise self._failure
+        self._changed.clear()
+        await self._changed.wait()
 
     def take(self) -> Message | None:
         """Returns the next prefetched message without waiting, or None. Can be called from any thread."""
@@ -271,16 +279,16 @@ class Consumer:
         """
         check_function("handler", handler, 1, allow_async=True)
         check_integer("parallel", parallel, 1)
-        failure = await self._run(handler, parallel)
+        failure = await self._run(TaskDispatcher(self, handler, parallel), parallel)
         if failure is not None:
             raise failure
 
-    async def _run(self, handler: Callable[[Message], object], parallel: int) -> BaseException | None:
+    async def _run(self, dispatcher: Dispatcher, parallel: int) -> BaseException | None:
         """Returns the exception that ended the run. Raising `SystemExit` in a task would stop the event loop."""
         self._parallel = parallel
         if self._adapts:
             self._prefetch = max(self._prefetch, 2 * parallel)
-        return await Dispatcher(self, handler, parallel).run()
+        return await dispatcher.run()
 
     def _line(self, message: Message, ordering: str) -> Hashable:
         """Returns the ordering group of a message. Messages in the same group are handled one at a time."""
