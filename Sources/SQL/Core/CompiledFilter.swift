@@ -76,8 +76,8 @@ extension SQLText {
   static let filterTable = "_record"
 
   /// Wraps one expression of a filter in a statement, and rejects what a filter cannot contain.
-  init(filter expression: String, in clause: SQLError.Clause, of table: DeclaredTable?)
-    throws(SQLError)
+  static func filter(_ expression: String, in clause: SQLError.Clause, of table: DeclaredTable?)
+    throws(SQLError) -> SyntaxTree
   {
     guard expression.utf8.count <= CompiledFilter.textBytesMax else {
       throw SQLError(
@@ -94,18 +94,7 @@ extension SQLText {
       : SQLText(
         expression, in: clause, prefix: "SELECT _offset FROM \(Self.filterTable) WHERE (",
         suffix: "\n)")
-    self = try written.boundAsFilter(of: table)
-  }
-
-  /// Binding can introduce aggregates and calls that a filter cannot contain, so both forms are checked.
-  func boundAsFilter(of table: DeclaredTable? = nil, subject: String = "A filter") throws(SQLError)
-    -> SQLText
-  {
-    try checkTokens()
-    try checkIsFilter(subject: subject)
-    let bound = try Binder.bind(self) { $0 == Self.filterTable ? table : nil }
-    if bound.unparsedToken == nil { try bound.checkIsFilter(subject: subject) }
-    return bound
+    return try written.boundAsFilter(of: table)
   }
 }
 
@@ -130,7 +119,7 @@ private final class FilterStage {
   private static let failureBytes = 16
 
   init(_ expression: String, _ clause: SQLError.Clause, of table: DeclaredTable?) throws(SQLError) {
-    let text = try SQLText(filter: expression, in: clause, of: table)
+    let text = try SQLText.filter(expression, in: clause, of: table)
     self.clause = clause
     let connection = try SQLConnection(isDeterministic: true)
     connection.isTicket = clause == .pinned

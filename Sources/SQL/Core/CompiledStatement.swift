@@ -17,10 +17,12 @@ package final class CompiledStatement {
   private var schema: SchemaDiscovery
   private var tables: [RecordTable] = []
   private let parameterKinds: [String: ValueKind]
-  private lazy var dashedNames = text.outline.dashedNames
-  private lazy var likelyStrings = Set(text.outline.likelyStrings.map { text.tokens[$0].text })
+  private lazy var dashedNames = tree.dashedNames
+  private lazy var likelyStrings = Set(tree.likelyStrings.map { text.tokens[$0].text })
 
   package var text: SQLText { schema.text }
+  /// Has the same tokens as `text`.
+  package var tree: SyntaxTree { schema.tree }
   var columns: TableColumns { schema.columns }
   var usesHeaders: Bool { plans.contains(where: \.usesHeaders) }
   var hasDecimals: Bool {
@@ -34,18 +36,15 @@ package final class CompiledStatement {
   ///     ad hoc, unless it `isRepeated`.
   ///   - openStream: Authorizes each stream that the text names, and returns its declared columns.
   init(
-    _ text: SQLText, on connection: SQLConnection, source: any TableSource,
+    _ tree: SyntaxTree, on connection: SQLConnection, source: any TableSource,
     parameterKinds: [String: ValueKind] = [:], presence: (any FieldPresence)? = nil,
     isRepeated: Bool = false,
     openStream: (String) throws(SQLError) -> [DeclaredColumn] = { _ in [] }
   ) throws(SQLError) {
-    var text = text
-    try text.checkTableFunctions()
-    try text.checkPitfalls()
-    text.makeLiteralsExact(using: connection)
+    try tree.checkPitfalls()
     self.connection = connection
     self.parameterKinds = parameterKinds
-    schema = try SchemaDiscovery(text)
+    schema = try SchemaDiscovery(tree, on: connection)
     connection.checks.typesOfField = { [unowned self] name, stream in
       columns.fields.firstIndex { $0.name == name }.map { types(ofField: $0, in: stream) } ?? []
     }
@@ -57,7 +56,7 @@ package final class CompiledStatement {
       }
       return spellings
     }
-    let binder = presence.flatMap { NameBinder(text, presence: $0) }
+    let binder = presence.map { NameBinder(tree, presence: $0) }
     var hasBoundOuterNames = false
     while true {
       guard let (message, offset) = try prepare() else {
@@ -82,17 +81,13 @@ package final class CompiledStatement {
       {
         try schema.apply(bindings)
       } else {
-        throw schema.text.explain(message, offset: offset)
+        throw schema.explain(message, offset: offset)
       }
     }
     guard handle != nil, sqlite3_stmt_readonly(handle) != 0 else {
       throw text.error("Only SELECT statements are allowed.", at: 0)
     }
-    if let token = text.unparsedToken {
-      throw text.error(
-        "The statement is nested too deeply, or uses an unknown form here.", at: token)
-    }
-    try text.checkLiteralArguments()
+    try tree.checkLiteralArguments()
     resultColumns = ResultColumn.all(of: handle).map {
       ResultColumn(internalName: schema.text.withoutQualifiers($0.internalName), field: $0.field)
     }
@@ -158,7 +153,7 @@ package final class CompiledStatement {
       throw text.error("An expression is nested too deeply for a ticket. Simplify it.", at: 0)
     }
     guard !text.rejectsMistakes else {
-      throw text.error("An expression is nested too deeply. Split it with WITH.", at: 0)
+      throw text.error(SQLText.nestedTooDeeply, at: 0)
     }
     connection.checks.notes.insert(StatementRewriter.uncheckedNote)
   }
@@ -166,7 +161,7 @@ package final class CompiledStatement {
   /// Returns the top-level fields that the statement names for a stream. A field counts for every stream if the text
   /// does not show which one it belongs to.
   func fields(of stream: String) -> [String] {
-    let joined = SyntaxTree(text.tokens)?.selects.flatMap(\.joinColumnTokens) ?? []
+    let joined = tree.selects.flatMap(\.joinColumnTokens)
     return columns.fields.map(\.name).filter { name in
       connection.checks.streamsOfField[name]?.contains(stream) != false
         || joined.contains { text.tokens[$0].text == name }
@@ -192,8 +187,7 @@ package final class CompiledStatement {
   func checkQuotedNames() throws(SQLError) {
     guard !likelyStrings.isEmpty else { return }
     let fields = takeObservations(keeping: true).fields
-    for index in text.outline.likelyStrings where fields[text.tokens[index].text]?.occurred == false
-    {
+    for index in tree.likelyStrings where fields[text.tokens[index].text]?.occurred == false {
       let name = text.tokens[index].text
       throw text.error(
         "Double quotes name a field, and no record has this one. For text, write '\(name)'.",
@@ -291,11 +285,11 @@ package final class CompiledStatement {
     openStream: (String) throws(SQLError) -> [DeclaredColumn]
   ) throws(SQLError) {
     let name = SQLText.restoringNames(in: internalName)
-    let named = text.tokens.indices.filter { text.tokens[$0].text == name }
-    guard let index = named.first(where: { text.outline.contexts[$0].role == .table }),
-      !tables.contains(where: { $0.stream == name })
-    else {
-      throw text.error("Unknown table \(name). Name a stream after FROM.", at: named.first)
+    let index = tree.sources.first { $0.isNamed && tree.name(of: $0) == name }?.nameToken
+    guard let index, !tables.contains(where: { $0.stream == name }) else {
+      throw text.error(
+        "Unknown table \(name). Name a stream after FROM.",
+        at: text.tokens.firstIndex { $0.text == name })
     }
     guard tables.count < Self.streamsMax else {
       throw text.error("A statement can read at most \(Self.streamsMax) streams.", at: index)

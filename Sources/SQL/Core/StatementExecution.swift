@@ -5,9 +5,6 @@ import Wire
 
 final class StatementRun {
   static let textBytesMax = 256 << 10
-  static let severalStarsNote =
-    "A subquery selects * from several streams. Outside it, a field's name refers to the first "
-    + "of them. Name the other fields in the subquery."
   /// The size at which encoded rows are sent.
   private static let sendBytes = 64 << 10
   /// The longest that rows wait for more while the statement reads records.
@@ -82,11 +79,9 @@ final class StatementRun {
         .invalid,
         "The statement has \(request.text.utf8.count) bytes. The limit is \(Self.textBytesMax).")
     }
-    let written = SQLText(request.text, in: .statement)
-    try written.checkTokens()
-    try written.checkIsSingleQuery()
+    let written = try SyntaxTree(query: SQLText(request.text, in: .statement), isUnbound: true)
     // Compilation reports a stream that cannot be opened, with its position.
-    let text = try Binder.bind(written, isTicket: request.isTicket) { [unowned self] in
+    let tree = try Binder.bind(written, isTicket: request.isTicket) { [unowned self] in
       try? table(named: $0)
     }
     let parameters = try StatementParameters(json: request.parameters)
@@ -95,19 +90,16 @@ final class StatementRun {
       if outputRows > 0, waited > Self.sendDelayNanoseconds { try send() }
     }
     // A view numbers its rows differently in a lookup, and these joins recognize a row by its offset.
-    source.usesKeyIndex = !text.tokens.contains { $0.syntax == "right" || $0.syntax == "full" }
-    source.comparesExactly = !text.tokens.contains {
+    source.usesKeyIndex = !tree.tokens.contains { $0.syntax == "right" || $0.syntax == "full" }
+    source.comparesExactly = !tree.tokens.contains {
       ["cast", "_offset", "_shard", "_time"].contains($0.text.asciiLowercased)
     }
-    let fields = StreamFields(of: text, source: source, open: open)
+    let fields = StreamFields(of: tree, source: source, open: open)
     defer { fields.close() }
     let statement = try CompiledStatement(
-      text, on: connection, source: source, parameterKinds: parameters.kinds(in: text.tokens),
+      tree, on: connection, source: source, parameterKinds: parameters.kinds(in: tree.tokens),
       presence: fields, openStream: open)
     try parameters.bind(to: statement)
-    if text.outline.hasSubqueryWithSeveralStreamStars {
-      connection.notes.insert(Self.severalStarsNote)
-    }
     return statement
   }
 

@@ -94,22 +94,23 @@ package struct StatementParameters {
           "The parameter \(label) has no value. Send it in `params`.\(hint)", at: use)
       }
       if value.first == UInt8(ascii: "["), let use,
-        [-2, -1, 1].map({ text.outline.syntax(at: use + $0) }) == ["in", "(", ")"]
+        [-2, -1, 1].map({ text.syntax(at: use + $0) }) == ["in", "(", ")"]
       {
         throw text.error(
           "The parameter \(label) is an array, which IN would compare as one value. Write "
             + "IN (SELECT value FROM json_each(\(text.tokens[use].text))).", at: use)
       }
       if value.first == UInt8(ascii: "["), let use,
-        case let before = text.outline.syntax(at: use - 1),
-        before == "like" || StatementOutline.comparisons.contains(before)
+        statement.tree.expressions.contains(where: {
+          $0.isComparison && $0.children[1].token == use
+        })
       {
         statement.connection.notes.insert(
           "The parameter \(label) is an array, which never equals text or a number.")
       }
       // A number that is cast to a decimal keeps all of its digits as text.
       let isDecimal =
-        use.map { [1, 2].map($0.advanced).map(text.outline.syntax) } == ["as", "numeric"]
+        use.map { [1, 2].map($0.advanced).map(text.syntax) } == ["as", "numeric"]
       if !isDecimal, statement.connection.isExact, statement.hasDecimals, Self.isRounded(value) {
         throw text.error(
           "The parameter \(label) has too many digits. Write CAST(\(label) AS numeric).",

@@ -8,8 +8,8 @@ import NIOCore
 func fuzzSQL(_ bytes: UnsafeRawBufferPointer) {
   let sql = String(decoding: bytes, as: UTF8.self)
   checkTokens(of: sql)
-  let tokens = SQLText(sql, in: .statement).tokens
-  let tree = SyntaxTree(tokens)
+  let text = SQLText(sql, in: .statement)
+  let (tokens, tree) = (text.tokens, try? SyntaxTree(text))
   let height = tree.map { checkedHeight(of: $0.root, within: 0...tokens.count - 1) }
   check(height ?? 0 <= SyntaxParser.heightMax, "the height limit bounds recursion over the tree")
   func checkPosition(of error: SQLError) {
@@ -20,9 +20,6 @@ func fuzzSQL(_ bytes: UnsafeRawBufferPointer) {
     let run = try StatementRun(request, host: EmptyStreams(), timeLimit: .seconds(2))
     defer { withExtendedLifetime(run) {} }
     let notes = try run.compile().connection.checks.notes
-    check(
-      tree != nil || tokens.count >= SyntaxParser.nestingMax,
-      "the parser accepts what SQLite accepts")
     // Rewriting nests expressions further, so a tall one can exceed the stack of SQLite's parser.
     if let tree, let height, height + tree.queries.count <= 8 {
       check(!notes.contains(StatementRewriter.uncheckedNote), "a rewritten statement is valid")

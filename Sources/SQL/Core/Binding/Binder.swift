@@ -41,23 +41,15 @@ final class Binder {
 
   /// - Parameter table: Returns what the catalog says about a name, or nil if no stream has it.
   static func bind(
-    _ text: SQLText, followsAppendOrder: Bool = true, isTicket: Bool = false,
+    _ tree: SyntaxTree, followsAppendOrder: Bool = true, isTicket: Bool = false,
     table: @escaping (String) -> DeclaredTable? = { _ in nil }
-  ) throws(SQLError) -> SQLText {
-    let parser = SyntaxParser(text.tokens, isUnbound: true)
-    var bound = text
-    if let tree = SyntaxTree(parser) {
-      let types = ExpressionTypes(text, table: table)
-      let binder = Binder(text, types, followsAppendOrder, isTicket || text.clause == .pinned)
-      bound = try binder.expand(tree.root)
-      bound.resultSchema = binder.resultSchema(of: tree.root)
-      // Expressions do not retain the tree that they refer to.
-      withExtendedLifetime(tree) {}
-    } else {
-      bound.unparsedToken = parser.position
-    }
-    bound.rejectsMistakes = true
-    return bound
+  ) throws(SQLError) -> SyntaxTree {
+    defer { withExtendedLifetime(tree) {} }
+    let (text, types) = (tree.text, ExpressionTypes(tree, table: table))
+    let binder = Binder(text, types, followsAppendOrder, isTicket || text.clause == .pinned)
+    var bound = try binder.expand(tree.root)
+    (bound.resultSchema, bound.rejectsMistakes) = (binder.resultSchema(of: tree.root), true)
+    return try SyntaxTree(bound)
   }
 
   private init(

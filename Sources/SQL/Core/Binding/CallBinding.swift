@@ -260,10 +260,8 @@ extension Binder {
     var flags = (isDistinct ? "u" : "-") + (keys.isEmpty ? "" : "a")
     for term in order {
       keys.append(try sortKey(term.expression, as: types[term.expression]))
-      let hasPlace = term.end - term.expression.range.upperBound >= 2
-      let hasNullsFirst = hasPlace ? tokens[term.end].syntax == "first" : term.isDescending
       let letter = term.isDescending ? "d" : "a"
-      flags += hasNullsFirst ? letter.uppercased() : letter
+      flags += term.hasNullsFirst ?? term.isDescending ? letter.uppercased() : letter
     }
     let separator: Fragment =
       !isText ? "NULL" : arguments.count == 2 ? "coalesce(\(arguments[1]), '')" : "','"

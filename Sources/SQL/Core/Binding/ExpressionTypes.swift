@@ -33,11 +33,12 @@ final class ExpressionTypes {
   }
 
   private static let depthMax = 100
-  private static let textFunctions = StatementOutline.words(
-    """
-    btrim concat concat_ws left lower ltrim replace right rtrim split_part substr substring trim \
-    upper
-    """
+  private static let textFunctions = Set(
+    words:
+      """
+      btrim concat concat_ws left lower ltrim replace right rtrim split_part substr substring trim \
+      upper
+      """
   )
 
   let names: NameResolver
@@ -49,10 +50,10 @@ final class ExpressionTypes {
   }
   private var depth = 0
 
-  init(_ text: SQLText, table: @escaping (String) -> DeclaredTable?) {
-    let streams = text.outline.scopes.flatMap(\.tables).filter(text.outline.isStream)
-    tables = Tables(names: Set(streams.map { text.tokens[$0.token].text }).ordered(), find: table)
-    names = NameResolver(text.tokens, hasColumn: tables.hasColumn)
+  init(_ tree: SyntaxTree, table: @escaping (String) -> DeclaredTable?) {
+    let streams = tree.sources.filter(tree.isStream)
+    tables = Tables(names: Set(streams.map(tree.name)).ordered(), find: table)
+    names = NameResolver(tree.tokens, hasColumn: tables.hasColumn)
   }
 
   var inputs: [DeclaredTable] { tables.names.compactMap { tables[$0] } }

@@ -185,7 +185,7 @@ extension Binder {
     let last = term.expression.range.upperBound
     var parts =
       key.parts + [.source(tokens[last].range.upperBound..<tokens[term.end].range.upperBound)]
-    if term.end - last < 2, mayBeNull(value) {
+    if term.hasNullsFirst == nil, mayBeNull(value) {
       parts.append(.text(term.isDescending ? " NULLS FIRST" : " NULLS LAST"))
     }
     return Fragment(parts: parts)

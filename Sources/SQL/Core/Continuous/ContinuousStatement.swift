@@ -54,7 +54,8 @@ package final class ContinuousStatement {
     var fieldKinds: [String: ValueKind] = [:]
     if case .stage(let options) = role { (stage, fieldKinds) = (options, options.fieldKinds) }
     let isWhole = presence != nil
-    let text = try Self.checkedText(of: definition, isDeterministic: !isWhole)
+    let tree = try Self.boundTree(of: definition, isDeterministic: !isWhole)
+    let text = tree.text
     parameters = try StatementParameters(json: definition.parameters)
     let isNew = definition.bound == nil
     var definition = definition
@@ -63,10 +64,10 @@ package final class ContinuousStatement {
     definition.bound = bound
     let connection = try SQLConnection(isDeterministic: !isWhole)
     connection.isExact = bound.isExact
-    let unjoined = Set(text.outline.indices(with: .table).map { text.tokens[$0].text }).subtracting(
+    let unjoined = Set(tree.sources.filter(\.isNamed).map(tree.name)).subtracting(
       definition.joins.map(\.table))
     definition.tables += unjoined.intersection(definition.views).filter {
-      !text.outline.commonTables.contains($0.asciiLowercased)
+      !tree.commonTableNames.contains($0.asciiLowercased)
     }
     isOverTables =
       definition.kind != .query && !usesEventTime && !unjoined.isDisjoint(with: definition.tables)
@@ -74,7 +75,7 @@ package final class ContinuousStatement {
     let bounds: [String: ValueKind] =
       definition.window == nil ? fieldKinds : [":start": .instant, ":end": .instant]
     let compiled = try CompiledStatement(
-      text, on: connection, source: catalog,
+      tree, on: connection, source: catalog,
       parameterKinds: parameters.kinds(in: text.tokens).merging(bounds) { $1 }, presence: presence,
       isRepeated: true,
       openStream: { name in definition.declaredTables.first { $0.name == name }?.columns ?? [] })
@@ -83,7 +84,7 @@ package final class ContinuousStatement {
     self.definition = definition
     try parameters.bind(to: compiled, reserved: definition.window == nil ? [] : ["start", "end"])
     inputs = try Self.inputs(
-      of: definition, text: text, tables: Set(catalog.tables.keys),
+      of: definition, tree: tree, tables: Set(catalog.tables.keys),
       isOverTables: isOverTables || isWhole
     ).map { input in
       var input = input
@@ -92,14 +93,11 @@ package final class ContinuousStatement {
       return input
     }
     tables = inputs.compactMap { catalog.tables[$0.table] }
-    let aggregates = SourceUse(of: inputs[0].table, in: text).aggregates
+    let aggregates = SourceUse(of: inputs[0].table, in: tree).aggregates
     let isView = isOverTables || !definition.per.isEmpty || aggregates && !usesEventTime
     kind = definition.kind ?? (isView ? .view : .query)
     if let problem = optionProblem ?? unknownTableProblem ?? (isWhole ? nil : tableProblem) {
       throw SQLError(.invalid, problem)
-    }
-    if text.outline.hasSubqueryWithSeveralStreamStars {
-      connection.notes.insert(StatementRun.severalStarsNote)
     }
   }
 
@@ -121,7 +119,7 @@ package final class ContinuousStatement {
   /// - Parameter allowsAggregates: Whether aggregates, `DISTINCT`, `ORDER BY` and `LIMIT` may apply to the rows of one
   ///   source record, as they do in an interval join.
   func checkSourceUse(allowsAggregates: Bool) throws(SQLError) {
-    try SourceUse(of: inputs[0].table, in: compiled.text).check(allowsAggregates: allowsAggregates)
+    try SourceUse(of: inputs[0].table, in: compiled.tree).check(allowsAggregates: allowsAggregates)
   }
 
   /// Prepares SQL that reads the same tables and has the same parameter numbers.
@@ -135,18 +133,17 @@ package final class ContinuousStatement {
     return derived
   }
 
-  private static func checkedText(of definition: ContinuousDefinition, isDeterministic: Bool)
-    throws(SQLError) -> SQLText
+  private static func boundTree(of definition: ContinuousDefinition, isDeterministic: Bool)
+    throws(SQLError) -> SyntaxTree
   {
     let (size, limit) = (definition.sql.utf8.count, StatementRun.textBytesMax)
     guard size <= limit else {
       throw SQLError(.invalid, "The statement has \(size) bytes. The limit is \(limit).")
     }
-    var text = SQLText(definition.bound?.sql ?? definition.sql, in: .statement)
-    try text.checkTokens()
-    try text.checkIsSingleQuery()
+    let text = SQLText(definition.bound?.sql ?? definition.sql, in: .statement)
+    var tree = try SyntaxTree(query: text, isUnbound: definition.bound == nil)
     if definition.bound == nil {
-      text = try Binder.bind(text, followsAppendOrder: !definition.usesEventTime) { name in
+      tree = try Binder.bind(tree, followsAppendOrder: !definition.usesEventTime) { name in
         definition.knownTables.first { $0.name == name }.map { table in
           // The rows of a table have their own order.
           var table = table
@@ -156,19 +153,16 @@ package final class ContinuousStatement {
       }
     }
     let subject = definition.kind == .view ? "A view" : "A continuous query"
-    for index in text.tokens.indices where isDeterministic {
-      if let problem = text.nondeterminism(at: index, in: subject) {
-        throw text.error(problem, at: index)
-      }
-    }
-    return text
+    if isDeterministic { try tree.checkIsDeterministic(subject) }
+    return tree
   }
 
   private static func inputs(
-    of definition: ContinuousDefinition, text: SQLText, tables: Set<String>, isOverTables: Bool
+    of definition: ContinuousDefinition, tree: SyntaxTree, tables: Set<String>, isOverTables: Bool
   )
     throws(SQLError) -> [ContinuousPlan.Input]
   {
+    let text = tree.text
     var unlisted = tables
     for join in definition.joins where unlisted.remove(join.table) == nil {
       throw SQLError(
@@ -176,7 +170,7 @@ package final class ContinuousStatement {
         "`join` lists \(join.table), but the statement does not read a table of that name. Use the "
           + "name that follows FROM or JOIN, not its alias.")
     }
-    let sources = text.outline.indices(with: .table).filter {
+    let sources = tree.sources.filter(\.isNamed).map(\.nameToken).filter {
       unlisted.remove(text.tokens[$0].text) != nil
     }
     guard !sources.isEmpty else {

@@ -9,16 +9,11 @@ final class RecordRun: SteppedStatement {
   private let canContinue: Bool
   private var isAtRow = false
 
-  private static let rowChangingWords = StatementOutline.words("over union values with")
-
   /// - Parameter statement: Has the `FROM` clause of `source`, and neither groups, sorts nor limits its rows.
   init(_ statement: any SteppedStatement, of source: ContinuousStatement) {
     self.statement = statement
-    let outline = source.compiled.text.outline
-    canContinue =
-      outline.scopes.count == 1 && !outline.scopes[0].hasOtherSources
-      && outline.indices(with: .table).count == 1 && outline.indices(with: .tableFunction).isEmpty
-      && !outline.tokens.contains { Self.rowChangingWords.contains($0.syntax) }
+    let selects = source.compiled.tree.selects
+    canContinue = selects.count == 1 && selects[0].soleTable != nil && !selects[0].hasWindowCall
   }
 
   var handle: OpaquePointer? { statement.handle }

@@ -49,8 +49,8 @@ package final class RefreshEvaluator: StepEvaluator {
     feed = SourceFeed(includesHeaders: StateRecord(for: statement.compiled).keepsHeaders)
     keyColumns = encoder.columns.contains(where: \.isStar) ? nil : Self.keyColumns(of: statement)
     var plan = statement.makePlan()
-    let text = statement.compiled.text
-    plan.readsClock = text.tokens.indices.contains { text.nondeterminism(at: $0, in: "") != nil }
+    let tree = statement.compiled.tree
+    plan.readsClock = tree.expressions.contains(where: tree.isVolatile)
     for (index, input) in statement.inputs.enumerated() {
       stores.append(RecordStore(input: index, of: statement.compiled, in: state))
       stores[index].isKeyed = input.isTable

@@ -19,8 +19,8 @@ package final class StatementEvaluator: StepEvaluator {
     latestTables = statement.inputs.indices.filter { statement.inputs[$0].role == .latest }.map {
       LatestTable(input: $0, of: statement, in: state)
     }
-    let outline = statement.kind == .view ? try ViewOutline(statement) : nil
-    evaluator = try Self.makeOperator(for: statement, outline: outline, state: state)
+    let view = statement.kind == .view ? try ViewSelect(statement) : nil
+    evaluator = try Self.makeOperator(for: statement, view: view, state: state)
     eventTime = evaluator as? EventTimeOperator
     var plan = statement.makePlan()
     plan.isStateless = evaluator is PerRecordOperator && latestTables.isEmpty
@@ -51,18 +51,18 @@ package final class StatementEvaluator: StepEvaluator {
   }
 
   private static func makeOperator(
-    for statement: ContinuousStatement, outline: ViewOutline?, state: StateFile
+    for statement: ContinuousStatement, view: ViewSelect?, state: StateFile
   )
     throws(SQLError) -> any ContinuousOperator
   {
     guard !statement.usesEventTime else { return try EventTimeOperator(statement, state: state) }
-    guard let outline else { return try PerRecordOperator(statement) }
+    guard let view else { return try PerRecordOperator(statement) }
     if statement.definition.keepsTable { return TableKeeper(statement, state: state) }
-    if statement.isOverTables { return try TableView(statement, outline: outline, state: state) }
-    if !outline.aggregates { return try TopRecordsView(statement, outline: outline, state: state) }
-    return outline.showsCurrentValues
-      ? try CurrentValueView(statement, outline: outline, state: state)
-      : try AggregateView(statement, outline: outline, state: state)
+    if statement.isOverTables { return try TableView(statement, view: view, state: state) }
+    if !view.select.isAggregate { return try TopRecordsView(statement, view: view, state: state) }
+    return view.showsCurrentValues
+      ? try CurrentValueView(statement, view: view, state: state)
+      : try AggregateView(statement, view: view, state: state)
   }
 
   package func run(_ step: ContinuousStep, recordBytesMax: Int, timeLimit: Duration)

@@ -12,35 +12,39 @@ enum FunctionCatalog {
   private static let ownAggregates =
     AggregateFunctions.all + NumberFunctions.aggregates + [DecimalSum.function]
 
-  private static let builtInScalars = StatementOutline.words(
-    """
-    abs acos acosh asin asinh atan atan2 atanh ceil ceiling char coalesce cos cosh degrees exp \
-    floor format hex ifnull iif instr length likelihood likely ln lower ltrim max min mod nullif \
-    pi pow power printf quote radians replace round rtrim sign sin sinh sqrt substr substring tan \
-    tanh trim trunc typeof unicode unlikely upper
-    """)
+  private static let builtInScalars = Set(
+    words:
+      """
+      abs acos acosh asin asinh atan atan2 atanh ceil ceiling char coalesce cos cosh degrees exp \
+      floor format hex ifnull iif instr length likelihood likely ln lower ltrim max min mod nullif \
+      pi pow power printf quote radians replace round rtrim sign sin sinh sqrt substr substring tan \
+      tanh trim trunc typeof unicode unlikely upper
+      """)
 
   /// The aggregates that binding replaces.
-  static let unboundAggregates = StatementOutline.words(
-    "array_agg bool_and bool_or every json_agg jsonb_agg percentile_cont percentile_disc string_agg"
+  static let unboundAggregates = Set(
+    words:
+      "array_agg bool_and bool_or every json_agg jsonb_agg percentile_cont percentile_disc string_agg"
   )
 
   /// The aggregate and window functions, except `min` and `max`, which are also scalar functions.
-  static let aggregates = StatementOutline.words(
-    """
-    count group_concat cume_dist dense_rank first_value lag last_value lead nth_value ntile \
-    percent_rank rank row_number
-    """
+  static let aggregates = Set(
+    words:
+      """
+      count group_concat cume_dist dense_rank first_value lag last_value lead nth_value ntile \
+      percent_rank rank row_number
+      """
   ).union(ownAggregates.map(\.name))
 
-  static let clockKeywords = StatementOutline.words("current_date current_time current_timestamp")
+  static let clockKeywords = Set(words: "current_date current_time current_timestamp")
   /// The functions that read the clock if their time is 'now' or is omitted.
-  static let timeFunctions = StatementOutline.words(
-    "date date_trunc datetime iso julianday ms now strftime time tumble unixepoch")
+  static let timeFunctions = Set(
+    words:
+      "date date_trunc datetime iso julianday ms now strftime time tumble unixepoch")
   /// The position of the argument that is a time zone or a pattern.
   static let checkedArguments = [
     "date_trunc": 2, "iso": 1, "ms": 1, "regexp_extract": 1, "regexp_replace": 1, "tumble": 2,
-    "to_local": 1, "from_local": 1,
+    "regexp": 0, "to_local": 1, "from_local": 1,
   ]
 
   private static let deterministic = builtInScalars.union(aggregates).union(own.map(\.name))

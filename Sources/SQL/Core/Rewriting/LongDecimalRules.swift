@@ -20,16 +20,18 @@ extension StatementRewriter {
     var suffix: String { self == .numeric ? "AS NUMERIC)" : self == .comparable ? ", 1)" : ")" }
   }
 
-  private static let exactCalls = StatementOutline.words(
-    """
-    concat concat_ws count decimal_sum decimal_text json json_array json_insert json_object \
-    json_quote json_replace json_set nullif quote
-    """
+  private static let exactCalls = Set(
+    words:
+      """
+      concat concat_ws count decimal_sum decimal_text json json_array json_insert json_object \
+      json_quote json_replace json_set nullif quote
+      """
   ).union([LongDecimalFunctions.key, LongDecimalFunctions.nearest, LongDecimalFunctions.short])
   /// Rounding would give these a result that looks exact.
-  private static let shortCalls = StatementOutline.words(
-    "cast_integer format group_concat json_group_array json_group_object mod printf")
-  private static let orderingCalls = StatementOutline.words("greatest least max min")
+  private static let shortCalls = Set(
+    words:
+      "cast_integer format group_concat json_group_array json_group_object mod printf")
+  private static let orderingCalls = Set(words: "greatest least max min")
   private static let roundings: [String: DecimalDigits.Rounding] = [
     "round": .round, "trunc": .trunc, "floor": .floor, "ceil": .ceil, "ceiling": .ceil,
   ]

@@ -3,8 +3,9 @@ import Wire
 
 extension StatementRewriter {
   /// The window functions whose result depends on the order of equal rows, but not on which rows are equal.
-  private static let sequenceFunctions = StatementOutline.words(
-    "first_value lag last_value lead nth_value ntile row_number")
+  private static let sequenceFunctions = Set(
+    words:
+      "first_value lag last_value lead nth_value ntile row_number")
 
   func rewriteOrder(of select: Select) {
     var calls: [Expression] = []

@@ -61,15 +61,11 @@ package final class StatementRewriter {
     declared: [String: ValueKind], hasDecimals: Bool, isAdHoc: Bool, on connection: SQLConnection
   ) {
     text = Self.numberingParameters(of: SQLText(sql, in: .statement))
-    guard let tree = SyntaxTree(text.tokens) else { return nil }
+    guard let tree = try? SyntaxTree(text) else { return nil }
     self.tree = tree
     self.connection = connection
     self.isAdHoc = isAdHoc
-    let fields = Dictionary(columns.fields.map { ($0.internalName.asciiLowercased, $0) }) { $1 }
-    names = NameResolver(text.tokens) { stream, name in
-      TableColumns.Metadata.named(name) != nil
-        || fields[name]?.withheldFrom.contains(stream) == false
-    }
+    names = NameResolver(text.tokens, columns: columns)
     kinds = ValueKinds(names, declared: declared)
     self.declaredColumns = declaredColumns
     decimals =

@@ -5,8 +5,9 @@ import Wire
 extension StatementRewriter {
   /// Bounds the growth of nested comparisons, each of which repeats its subject.
   private static let repeatedBytesMax = 8192
-  private static let textKeepingFunctions = StatementOutline.words(
-    "coalesce concat concat_ws format ifnull lower printf unicode_lower unicode_upper upper")
+  private static let textKeepingFunctions = Set(
+    words:
+      "coalesce concat concat_ws format ifnull lower printf unicode_lower unicode_upper upper")
 
   /// Gives each value the type that the subject has in the current row.
   func matchTypes(of values: [Expression], to subject: Expression, isOrdered: Bool) {

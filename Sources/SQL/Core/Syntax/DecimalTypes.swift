@@ -18,11 +18,12 @@ package final class DecimalTypes {
   }
 
   private static let scaleMax = 1000
-  private static let integerFunctions = StatementOutline.words(
-    """
-    array_contains count dense_rank instr json_array_length json_extract length ntile rank \
-    row_number sign unixepoch
-    """)
+  private static let integerFunctions = Set(
+    words:
+      """
+      array_contains count dense_rank instr json_array_length json_extract length ntile rank \
+      row_number sign unixepoch
+      """)
 
   private let kinds: ValueKinds
   private let columns: DeclaredColumns

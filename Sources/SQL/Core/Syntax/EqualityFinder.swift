@@ -12,12 +12,12 @@ package struct EqualityFinder {
     in condition: String, of table: DeclaredTable? = nil, isTicket: Bool = false
   ) -> FilterEqualities {
     guard
-      let text = try? SQLText(filter: condition, in: isTicket ? .pinned : .condition, of: table),
-      let tree = SyntaxTree(text.tokens), tree.selects.count == 1,
+      let tree = try? SQLText.filter(condition, in: isTicket ? .pinned : .condition, of: table),
+      tree.selects.count == 1,
       let root = tree.selects[0].condition
     else { return [:] }
     // Expressions do not retain the tree that they refer to.
-    return withExtendedLifetime(tree) { Self(tokens: text.tokens).equalities(of: root) }
+    return withExtendedLifetime(tree) { Self(tokens: tree.tokens).equalities(of: root) }
   }
 
   private func equalities(of expression: Expression) -> FilterEqualities {

@@ -16,7 +16,7 @@ extension SyntaxParser {
     ]
     return Dictionary(
       uniqueKeysWithValues: (lower + higher).enumerated().flatMap { level, words in
-        StatementOutline.words(words).map { ($0, level) }
+        Set(words: words).map { ($0, level) }
       })
   }
 
@@ -44,7 +44,7 @@ extension SyntaxParser {
   func expression(in select: Select, from lowest: Int = 0) throws(Failure) -> Expression {
     nesting += 1
     defer { nesting -= 1 }
-    guard nesting < Self.nestingMax else { throw Failure() }
+    guard nesting < Self.nestingMax else { throw Failure(isTooDeep: true) }
     let siblingHeight = height
     height = 0
     defer { height = max(height, siblingHeight) }
@@ -60,10 +60,12 @@ extension SyntaxParser {
     in select: Select
   ) throws(Failure) -> Expression {
     height += 1
-    guard height <= Self.heightMax else { throw Failure() }
-    return Expression(
+    guard height <= Self.heightMax else { throw Failure(isTooDeep: true) }
+    let node = Expression(
       kind, start...(position - 1), token: token, name: tokens[token].text.asciiLowercased,
       children: children, in: select)
+    nodes.append(node)
+    return node
   }
 
   private func operation(after left: Expression, level: Int) throws(Failure) -> Expression {

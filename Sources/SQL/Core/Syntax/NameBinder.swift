@@ -33,10 +33,8 @@ final class NameBinder {
   private var paired: Set<Int> = []
   private var streamsOfSource: [ObjectIdentifier: [String]] = [:]
 
-  /// Returns nil if the text has a syntax error.
-  init?(_ text: SQLText, presence: any FieldPresence) {
-    guard let tree = SyntaxTree(text.tokens) else { return nil }
-    (self.text, self.tree) = (text, tree)
+  init(_ tree: SyntaxTree, presence: any FieldPresence) {
+    (self.text, self.tree) = (tree.text, tree)
     self.presence = presence
     names = NameResolver(text.tokens) { _, _ in false }
     for expression in tree.selects.flatMap(\.expressions) {

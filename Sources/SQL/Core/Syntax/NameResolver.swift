@@ -35,13 +35,19 @@ package final class NameResolver {
     self.hasColumn = hasColumn
   }
 
+  /// Resolves the names of a compiled statement, whose streams have these columns.
+  convenience init(_ tokens: [SQLToken], columns: TableColumns) {
+    let fields = Dictionary(columns.fields.map { ($0.internalName.asciiLowercased, $0) }) { $1 }
+    self.init(tokens) { stream, name in
+      TableColumns.Metadata.named(name) != nil
+        || fields[name]?.withheldFrom.contains(stream) == false
+    }
+  }
+
   /// Returns the subquery or common table expression that a source reads, and its explicit column names.
   package func subquery(of source: Source) -> (columns: [Int], query: Query)? {
     if case .subquery(let query) = source.kind { return (source.columnTokens, query) }
-    guard case .named = source.kind else { return nil }
-    let name = folded(source.range.lowerBound)
-    return sequence(first: source.select.query, next: \.parent).lazy
-      .compactMap { $0.commonTables[name] }.first
+    return source.isNamed ? source.select.query.commonTable(named: folded(source.nameToken)) : nil
   }
 
   package func stream(of source: Source) -> String? {
@@ -51,6 +57,9 @@ package final class NameResolver {
 
   /// Returns the item of a `FROM` clause that a column names directly. It is nil for an alias.
   package func source(of column: Expression) -> Source? { binding(of: column).source }
+
+  /// Returns the result column that a column names by its alias.
+  func aliased(by column: Expression) -> Expression? { binding(of: column).alias }
 
   /// Returns the result column that has this lowercase alias.
   package func result(named name: String, in select: Select) -> Expression? {

@@ -2,9 +2,10 @@
 import Wire
 
 extension SyntaxParser {
-  private static let literalTypes = StatementOutline.words(
-    "date interval json jsonb numeric time timestamp timestamptz uuid")
-  private static let intervalUnits = StatementOutline.words("year month day hour minute second")
+  private static let literalTypes = Set(
+    words:
+      "date interval json jsonb numeric time timestamp timestamptz uuid")
+  private static let intervalUnits = Set(words: "year month day hour minute second")
 
   /// Returns nil, without moving, if no such operand starts here.
   func postgresOperand(in select: Select) throws(Failure) -> Expression? {

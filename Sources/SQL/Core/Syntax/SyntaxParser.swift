@@ -1,34 +1,25 @@
-// Parses SELECT statements, both as users write them and after binding. `SQLText.explain` words a failure.
+// Parses SELECT statements, both as users write them and after binding.
 import Wire
 
-package struct SyntaxTree {
-  package let root: Query
-  /// Each query follows those that it contains.
-  let queries: [Query]
-
-  package var selects: [Select] { queries.flatMap(\.selects) }
-
-  /// Returns nil if the tokens are not one statement in SQLite's grammar.
-  init?(_ tokens: [SQLToken]) { self.init(SyntaxParser(tokens, isUnbound: false)) }
-
-  /// After a failure, the parser's position is the first token that does not fit.
-  init?(_ parser: SyntaxParser) {
-    guard let root = try? parser.query(parent: nil, outer: nil), parser.isAtEnd else { return nil }
-    self.root = root
-    queries = parser.queries
-  }
-}
-
 final class SyntaxParser {
-  struct Failure: Error {}
+  /// After a failure, `position` is the first token that does not fit.
+  struct Failure: Error {
+    var isTooDeep = false
+  }
 
   /// Both exceed the limits of SQLite's own parser.
   static let nestingMax = 200
   static let heightMax = 2000
-  private static let joinWords = StatementOutline.words("cross full inner left natural outer right")
-  /// SQLite accepts the subtracted words as names where no expression can start, as in `AS current_date`.
-  private static let reservedWords = StatementOutline.reservedWords.subtracting(
-    StatementOutline.words("cast current_date current_time current_timestamp raise"))
+  private static let joinWords = Set(words: "cross full inner left natural outer right")
+  /// The keywords that SQLite never accepts as unquoted names.
+  static let reservedWords = Set(
+    words: """
+      add all alter and as autoincrement between case check collate commit constraint create \
+      default deferrable delete distinct drop else escape except exists foreign from group having \
+      in index insert intersect into is isnull join limit not nothing notnull null on or order \
+      primary references returning select set table then to transaction union unique update using \
+      values when where
+      """)
 
   let tokens: [SQLToken]
   /// Whether to accept PostgreSQL's forms and precedence too.
@@ -39,12 +30,12 @@ final class SyntaxParser {
   /// bounds all recursion over the tree, including deallocation.
   var height = 0
   private(set) var queries: [Query] = []
+  var nodes: [Expression] = []
 
   init(_ tokens: [SQLToken], isUnbound: Bool) {
     (self.tokens, self.isUnbound) = (tokens, isUnbound)
   }
 
-  var isAtEnd: Bool { tokens[position...].allSatisfy { $0.syntax == ";" } }
   var startsQuery: Bool { position < tokens.count && tokens[position].startsQuery }
 
   func peek(_ distance: Int = 0) -> String {
@@ -79,10 +70,16 @@ final class SyntaxParser {
     return items
   }
 
+  func statement() throws(Failure) -> Query {
+    let root = try query(parent: nil, outer: nil)
+    guard tokens[position...].allSatisfy({ $0.syntax == ";" }) else { throw Failure() }
+    return root
+  }
+
   func query(parent: Query?, outer: Select?) throws(Failure) -> Query {
     nesting += 1
     defer { nesting -= 1 }
-    guard nesting < Self.nestingMax else { throw Failure() }
+    guard nesting < Self.nestingMax else { throw Failure(isTooDeep: true) }
     let query = Query(parent: parent, outer: outer)
     let start = position
     if skip("with") {
@@ -136,8 +133,10 @@ final class SyntaxParser {
     return try list { () throws(Failure) in
       let expression = try expression(in: select)
       let isDescending = !skip("asc") && skip("desc")
-      if skip("nulls") { try name() }
-      return OrderTerm(expression: expression, isDescending: isDescending, end: position - 1)
+      let nulls = try skip("nulls") ? tokens[name()].syntax : nil
+      return OrderTerm(
+        expression: expression, isDescending: isDescending,
+        hasNullsFirst: nulls.map { $0 == "first" }, end: position - 1)
     }
   }
 
@@ -205,6 +204,7 @@ final class SyntaxParser {
       return select
     }
     try expect("select")
+    select.isExistenceTest = start >= 2 && tokens[start - 2].syntax == "exists"
     select.isDistinct = !skip("all") && skip("distinct")
     if select.isDistinct, skip("on") {
       try expect("(")
@@ -291,6 +291,7 @@ final class SyntaxParser {
       words = []
       while Self.joinWords.contains(peek()) {
         words.append(peek())
+        select.joinWordTokens.append(position)
         position += 1
       }
     } while skip("join") || skip(",")
@@ -303,7 +304,7 @@ final class SyntaxParser {
     if skip("(") {
       guard startsQuery else {
         nesting += 1
-        guard nesting < Self.nestingMax else { throw Failure() }
+        guard nesting < Self.nestingMax else { throw Failure(isTooDeep: true) }
         select.hasIrregularJoin = true
         let isFirst = select.sources.isEmpty
         try joins(in: select)

@@ -33,29 +33,33 @@ package enum ValueKind {
 }
 
 package final class ValueKinds {
-  private static let numberFunctions = StatementOutline.words(
-    """
-    abs array_contains avg bucket_wait cast_boolean cast_whole ceil ceiling count cume_dist \
-    date_part dense_rank enum_position exp floor instr interval_part money_amount percentile_at \
-    json_array_length julianday length ln log log10 log2 median mod ntile percent_rank percentile \
-    pow power random rank round row_number sign sqrt stddev stddev_pop stddev_samp sum total trunc \
-    unicode unixepoch var_pop var_samp variance
-    """)
-  private static let textFunctions = StatementOutline.words(
-    """
-    concat concat_ws decimal_text format group_concat hex json_type lower ltrim printf \
-    regexp_extract regexp_replace rtrim sha256 split_part strftime text_left text_right \
-    text_slice time trim typeof unicode_lower unicode_upper upper
-    """)
-  private static let timeTextFunctions = StatementOutline.words(
-    "add_interval date date_trunc datetime from_local iso to_local to_timestamp")
+  private static let numberFunctions = Set(
+    words:
+      """
+      abs array_contains avg bucket_wait cast_boolean cast_whole ceil ceiling count cume_dist \
+      date_part dense_rank enum_position exp floor instr interval_part money_amount percentile_at \
+      json_array_length julianday length ln log log10 log2 median mod ntile percent_rank percentile \
+      pow power random rank round row_number sign sqrt stddev stddev_pop stddev_samp sum total trunc \
+      unicode unixepoch var_pop var_samp variance
+      """)
+  private static let textFunctions = Set(
+    words:
+      """
+      concat concat_ws decimal_text format group_concat hex json_type lower ltrim printf \
+      regexp_extract regexp_replace rtrim sha256 split_part strftime text_left text_right \
+      text_slice time trim typeof unicode_lower unicode_upper upper
+      """)
+  private static let timeTextFunctions = Set(
+    words:
+      "add_interval date date_trunc datetime from_local iso to_local to_timestamp")
   /// The functions that return their first argument from some row.
-  private static let pickingFunctions = StatementOutline.words(
-    """
-    castable first first_value last last_value likelihood likely max_by min_by nth_value \
-    nullif only_row unlikely
-    """)
-  private static let arithmetic = StatementOutline.words("* / % & | << >>")
+  private static let pickingFunctions = Set(
+    words:
+      """
+      castable first first_value last last_value likelihood likely max_by min_by nth_value \
+      nullif only_row unlikely
+      """)
+  private static let arithmetic = Set(words: "* / % & | << >>")
 
   let names: NameResolver
   /// The kinds of parameters, and of the columns of a view's group.

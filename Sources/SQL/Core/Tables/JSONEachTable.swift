@@ -9,7 +9,7 @@ enum JSONEachTable {
     case key, value, type, atom, fullkey, path, id, parent, document, root
   }
 
-  static let columnNames = StatementOutline.words("key value type atom fullkey path")
+  static let columnNames = Set(words: "key value type atom fullkey path")
 
   static func register(on connection: SQLConnection) throws(SQLError) {
     for name in ["json_each", "json_tree"] {

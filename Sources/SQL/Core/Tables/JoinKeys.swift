@@ -50,7 +50,7 @@ final class JoinKeyReader {
     let connection = try SQLConnection(isDeterministic: false)
     (connection.statementTime, connection.isExact) = (owner.statementTime, owner.isExact)
     statement = try CompiledStatement(
-      SQLText(sql, in: .statement), on: connection, source: feed)
+      SyntaxTree(SQLText(sql, in: .statement)), on: connection, source: feed)
     self.owner = owner
   }
 

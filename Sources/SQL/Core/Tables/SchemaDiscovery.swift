@@ -5,29 +5,35 @@ import Wire
 struct SchemaDiscovery {
   static let fieldsMax = 500
 
+  let tree: SyntaxTree
+  /// The text of `tree` with the names that SQLite needs.
   private(set) var text: SQLText
   private(set) var columns = TableColumns()
   /// The lowercase names whose spellings have been distinguished.
   private var distinguished: Set<String> = []
+  private let columnTokens: [Int]
+  private let aliasTokens: [Int]
+  /// The alias that each term of `ORDER BY` names, by their tokens. Such a term ignores case, as in standard SQL.
+  private var orderingAliases: [Int: Int] = [:]
 
-  private var outline: StatementOutline { text.outline }
-
-  init(_ text: SQLText) throws(SQLError) {
-    self.text = text
+  init(_ tree: SyntaxTree, on connection: SQLConnection) throws(SQLError) {
+    (self.tree, text) = (tree, tree.text)
+    (columnTokens, aliasTokens) = (tree.columnTokens, tree.aliasTokens)
+    text.makeLiteralsExact(in: tree, using: connection)
+    for term in tree.queries.flatMap(\.order).map(\.expression) {
+      let value = term.kind == .collate ? term.children[0] : term
+      guard value.kind == .column, !value.isQualified else { continue }
+      orderingAliases[value.token] = result(namedBy: value)?.nameToken
+    }
     distinguishStreams()
-    for index in outline.indices(with: .column) {
+    for index in columnTokens {
       let name = text.tokens[index].text
       // `_Key` is a field, not the metadata column.
-      if TableColumns.Metadata.named(name.asciiLowercased) != nil {
-        distinguishSpellings(of: name)
-      }
-    }
-    for index in outline.indices(with: .column)
-    where ["oid", "rowid", "_rowid_"].contains(text.tokens[index].text.asciiLowercased) {
+      if TableColumns.Metadata.named(name.asciiLowercased) != nil { distinguishSpellings(of: name) }
       // SQLite would read such a name as the row ID of a subquery.
-      let name = text.tokens[index].text
-      let isAlias = outline.indices(with: .alias).contains { text.tokens[$0].text == name }
-      if !isAlias, !columns.fields.contains(where: { $0.name == name }) {
+      if ["oid", "rowid", "_rowid_"].contains(name.asciiLowercased), !isField(name),
+        !aliasTokens.contains(where: { text.tokens[$0].text == name })
+      {
         try declare(name, at: index)
       }
     }
@@ -39,14 +45,14 @@ struct SchemaDiscovery {
   /// - Parameter reported: The name in SQLite's message, with its qualifiers.
   mutating func addColumn(reported: String, offset: Int?) throws(SQLError) {
     let name = SQLText.restoringNames(in: reported)
-    let candidates = text.columns(named: name)
+    let candidates = columns(named: name)
     let hinted = offset.flatMap(text.token(atRewrittenOffset:)) ?? 0
-    guard let index = candidates.first(where: { $0 >= hinted }) ?? candidates.first else {
+    guard let column = candidates.first(where: { $0.token >= hinted }) ?? candidates.first else {
       throw text.error("Unknown column \(name). Put a field's name in double quotes.", at: hinted)
     }
-    let qualifier = outline.isQualified(index) ? text.tokens[index - 2].text : nil
-    guard try add(text.tokens[index].text, qualifier: qualifier, at: index) else {
-      throw text.unknownColumn(at: index)
+    let qualifier = column.isQualified ? text.tokens[column.token - 2].text : nil
+    guard try add(text.tokens[column.token].text, qualifier: qualifier, at: column.token) else {
+      throw unknown(column)
     }
   }
 
@@ -55,9 +61,7 @@ struct SchemaDiscovery {
       text.qualify(binding.token, with: binding.qualifier)
       let name = text.tokens[binding.token].text
       guard !binding.streams.isEmpty else { continue }
-      if !columns.fields.contains(where: { $0.name == name }) {
-        try declare(name, at: binding.token)
-      }
+      if !isField(name) { try declare(name, at: binding.token) }
       guard let field = columns.fields.firstIndex(where: { $0.name == name }) else { continue }
       columns.fields[field].withheldFrom.subtract(binding.streams)
     }
@@ -66,11 +70,13 @@ struct SchemaDiscovery {
   /// Reacts to a column of `USING` that is not in both tables.
   mutating func addJoinColumn(reported: String) throws(SQLError) {
     let name = SQLText.restoringNames(in: reported)
-    let index = text.columns(named: name).first { outline.contexts[$0].clause == .from }
+    let index = tree.sources.flatMap(\.joinColumnTokens).first { text.tokens[$0].text == name }
     guard try add(name, qualifier: nil, at: index) else {
       throw text.error("The column \(name) of USING is not in both tables.", at: index)
     }
   }
+
+  private func isField(_ name: String) -> Bool { columns.fields.contains { $0.name == name } }
 
   /// Returns false if nothing changed.
   private mutating func add(_ name: String, qualifier: String?, at index: Int?) throws(SQLError)
@@ -84,10 +90,12 @@ struct SchemaDiscovery {
       return true
     }
     let withheld = columns.fields[known].withheldFrom
-    let named = outline.scopes.flatMap(\.tables).filter {
-      $0.qualifier == qualifier?.asciiLowercased
+    let named = tree.sources.filter { source in
+      source.isNamed
+        && source.qualifier.map { text.tokens[$0].text.asciiLowercased }
+          == qualifier?.asciiLowercased
     }
-    let released = withheld.intersection(named.map { text.tokens[$0.token].text })
+    let released = withheld.intersection(named.map(tree.name))
     columns.fields[known].withheldFrom.subtract(released.isEmpty ? withheld : released)
     return !withheld.isEmpty
   }
@@ -97,9 +105,7 @@ struct SchemaDiscovery {
       throw text.error("SQL can name at most \(Self.fieldsMax) fields.", at: index)
     }
     distinguishSpellings(of: name)
-    let token = outline.indices(with: .column).first {
-      text.tokens[$0].text == name && !isOrderingByAlias($0)
-    }
+    let token = columnTokens.first { text.tokens[$0].text == name && orderingAliases[$0] == nil }
     let internalName = token.map(text.internalName) ?? name
     guard
       !columns.fields.contains(where: {
@@ -113,79 +119,66 @@ struct SchemaDiscovery {
   /// Declares the unqualified names in subqueries over streams. SQLite would report no error for such a name if the
   /// enclosing query had a column or alias of that name, and would silently use that one.
   private mutating func declareSubqueryFields() throws(SQLError) {
-    for index in outline.indices(with: .column) where !outline.isQualified(index) {
-      let token = text.tokens[index]
-      guard let scope = outline.contexts[index].scope, case let query = outline.scopes[scope],
-        query.isNested, !query.hasOtherSources, !query.tables.isEmpty,
-        query.tables.allSatisfy(outline.isStream), !["true", "false"].contains(token.syntax),
-        TableColumns.Metadata.named(token.text) == nil,
-        !columns.fields.contains(where: { $0.name == token.text }),
-        outline.contexts[index].clause == .result || alias(of: token.text, in: scope) == nil
+    for column in tree.columns where !column.isQualified {
+      let (name, select) = (text.tokens[column.token].text, column.select)
+      guard select.query !== tree.root, !select.sources.isEmpty,
+        select.sources.allSatisfy(tree.isStream), TableColumns.Metadata.named(name) == nil,
+        !isField(name), column.clause == .result || result(namedBy: column) == nil
       else { continue }
-      try declare(token.text, at: index)
+      try declare(name, at: column.token)
     }
   }
 
   /// Handles the names that SQLite resolves without an error although they could be fields.
   private mutating func findHiddenFields() throws(SQLError) {
-    let aliases = Set(outline.indices(with: .alias).map { text.tokens[$0].text.asciiLowercased })
-    let tableFunctionScopes = outline.indices(with: .tableFunction).map {
-      outline.contexts[$0].scope
-    }
-    for index in outline.indices(with: .column) where !outline.isQualified(index) {
-      let (name, context) = (text.tokens[index].text, outline.contexts[index])
-      guard let scope = context.scope,
-        outline.scopes[scope].tables.contains(where: outline.isStream),
-        !columns.hiddenNames.contains(name), columns.hiddenNames.count < Self.fieldsMax
+    for column in tree.columns where !column.isQualified {
+      let (name, sources) = (text.tokens[column.token].text, column.select.sources)
+      guard sources.contains(where: tree.isStream), !columns.hiddenNames.contains(name),
+        columns.hiddenNames.count < Self.fieldsMax
       else { continue }
-      if tableFunctionScopes.contains(scope),
-        JSONEachTable.columnNames.contains(name.asciiLowercased)
-      {
+      if JSONEachTable.columnNames.contains(column.name), sources.contains(where: \.isFunction) {
         columns.hiddenNames.append(name)
-      } else if [.other, .from, .groupBy].contains(context.clause),
-        aliases.contains(name.asciiLowercased), let alias = alias(of: name, in: scope)
+      } else if [.condition, .from, .groupBy].contains(column.clause),
+        let aliased = result(namedBy: column)?.expression
       {
-        guard isAggregate(before: alias) else {
+        guard aliased.contains(where: \.isAggregate), !aliased.contains(where: { $0.window != nil })
+        else {
           columns.hiddenNames.append(name)
           continue
         }
         // The result of an aggregate does not exist yet in these clauses.
-        while try add(name, qualifier: nil, at: index) {}
+        while try add(name, qualifier: nil, at: column.token) {}
       }
     }
-  }
-
-  /// Whether the result column with this alias calls an aggregate, and not as a window function.
-  private func isAggregate(before alias: Int) -> Bool {
-    var isAggregate = false
-    for index in (0..<alias).reversed()
-    where outline.contexts[index].scope == outline.contexts[alias].scope {
-      let syntax = outline.syntax(at: index)
-      if syntax == "over" { return false }
-      if syntax == "," && outline.contexts[index].isTopLevel { break }
-      isAggregate = isAggregate || outline.isAggregateCall(index)
-    }
-    return isAggregate
   }
 
   /// Returns the streams in which a column `name` would hide a result column of the same `SELECT`, although nothing
   /// shows that they have such a field. An example is `SELECT o.*, u.name`.
   private func streamsShadowing(_ name: String) -> Set<String> {
-    var shadowing: Set<String> = []
-    var needed: Set<String> = []
-    for index in text.tokens.indices where text.tokens[index].text == name {
-      let context = outline.contexts[index]
-      guard let scope = context.scope.map({ outline.scopes[$0] }), context.clause == .result,
-        context.role == .alias || context.role == .column
-      else { continue }
-      let streams = scope.tables.map { text.tokens[$0.token].text }
-      if context.role == .column, !outline.isQualified(index) {
-        needed.formUnion(streams)
-      } else if context.role == .alias || !scope.stars.isEmpty {
-        shadowing.formUnion(streams)
+    var shadowing = tree.selects.filter { $0.aliasTokens.contains { text.tokens[$0].text == name } }
+    var needing: [Select] = []
+    for column in tree.columns
+    where column.clause == .result && text.tokens[column.token].text == name {
+      if !column.isQualified {
+        needing.append(column.select)
+      } else if column.select.hasStar {
+        shadowing.append(column.select)
       }
     }
-    return shadowing.subtracting(needed)
+    let streams = [shadowing, needing].map {
+      $0.flatMap(\.sources).filter(\.isNamed).map(tree.name)
+    }
+    return Set(streams[0]).subtracting(streams[1])
+  }
+
+  /// Returns the result column that has the column's name as its alias, preferably with the same case.
+  private func result(namedBy column: Expression) -> Select.Result? {
+    let matches = column.select.results.filter { result in
+      result.expression != nil
+        && result.nameToken.map { text.tokens[$0].text.asciiLowercased } == column.name
+    }
+    let name = text.tokens[column.token].text
+    return matches.first { $0.nameToken.map { text.tokens[$0].text } == name } ?? matches.first
   }
 
   // MARK: Case
@@ -194,58 +187,38 @@ struct SchemaDiscovery {
   private mutating func distinguishSpellings(of name: String) {
     let folded = name.asciiLowercased
     guard distinguished.insert(folded).inserted else { return }
-    let uses = text.tokens.indices.filter {
-      [.column, .alias].contains(outline.contexts[$0].role)
-        && text.tokens[$0].text.utf8.count == folded.utf8.count
+    let uses = (columnTokens + aliasTokens).filter {
+      text.tokens[$0].text.utf8.count == folded.utf8.count
         && text.tokens[$0].text.asciiLowercased == folded
     }
     let spellings = Set(uses.map { text.tokens[$0].text }).ordered()
     guard spellings.count > 1 || TableColumns.Metadata.named(folded) != nil else { return }
     for index in uses {
-      let model = isOrderingByAlias(index) ? orderingAlias(index) ?? index : index
-      let spelling = text.tokens[model].text
+      let spelling = text.tokens[orderingAliases[index] ?? index].text
       if spelling != folded {
         text.distinguish(index, number: spellings.firstIndex(of: spelling) ?? 0)
       }
     }
   }
 
-  /// Whether the token is an `ORDER BY` term that names a result column, which ignores case as in standard SQL.
-  private func isOrderingByAlias(_ index: Int) -> Bool { orderingAlias(index) != nil }
-
-  private func orderingAlias(_ index: Int) -> Int? {
-    let context = outline.contexts[index]
-    guard context.clause == .orderBy, context.isTopLevel, let scope = context.scope,
-      ["by", ","].contains(outline.syntax(at: index - 1)),
-      index + 1 == text.tokens.count
-        || ["asc", "desc", "nulls", "collate", "limit", ",", ")", ";"].contains(
-          outline.syntax(at: index + 1))
-    else { return nil }
-    return alias(of: text.tokens[index].text, in: scope)
-  }
-
-  /// Returns the token that gives a result column this name, preferably with the same case.
-  private func alias(of name: String, in scope: Int) -> Int? {
-    let aliases = outline.indices(with: .alias).filter { outline.contexts[$0].scope == scope }
-    return aliases.first { text.tokens[$0].text == name }
-      ?? aliases.first { text.tokens[$0].text.asciiLowercased == name.asciiLowercased }
-  }
-
   /// Renames the streams whose names differ only in case, or could be those of SQLite's own tables.
   private mutating func distinguishStreams() {
-    let tables = outline.indices(with: .table)
-    let names = Set(tables.map { text.tokens[$0].text }).ordered()
+    let streams = tree.sources.filter(tree.isStream)
+    let names = Set(streams.map(tree.name)).ordered()
     let spellingCounts = Dictionary(names.map { ($0.asciiLowercased, 1) }, uniquingKeysWith: +)
-    let qualifiers = Set(
-      outline.scopes.flatMap(\.tables).filter {
-        $0.qualifier == text.tokens[$0.token].text.asciiLowercased
-      }.map { text.tokens[$0.token].text })
-    for index in tables + outline.indices(with: .qualifier) {
+    let unaliased = Set(
+      streams.filter { source in
+        source.qualifier.map { text.tokens[$0].text.asciiLowercased }
+          == tree.name(of: source).asciiLowercased
+      }.map(tree.name))
+    let qualifiers = text.tokens.indices.filter {
+      text.syntax(at: $0 + 1) == "." && unaliased.contains(text.tokens[$0].text)
+    }
+    for index in streams.map(\.nameToken) + qualifiers {
       let name = text.tokens[index].text
       let folded = name.asciiLowercased
       guard spellingCounts[folded, default: 0] > 1 || SQLConnection.isBuiltInTable(folded),
-        !outline.commonTables.contains(folded), let number = names.firstIndex(of: name),
-        outline.contexts[index].role == .table || qualifiers.contains(name)
+        let number = names.firstIndex(of: name)
       else { continue }
       text.distinguish(index, number: number)
     }

@@ -15,11 +15,11 @@ final class StreamFields: FieldPresence {
 
   /// - Parameter open: Authorizes a stream, and returns its declared columns.
   init(
-    of text: SQLText, source: StreamSource,
+    of tree: SyntaxTree, source: StreamSource,
     open: @escaping (String) throws(SQLError) -> [DeclaredColumn]
   ) {
-    let unqualified = text.outline.indices(with: .column).filter { !text.outline.isQualified($0) }
-    names = Array(Set(unqualified.map { text.tokens[$0].text }).prefix(SchemaDiscovery.fieldsMax))
+    let unqualified = tree.columnTokens.filter { tree.text.syntax(at: $0 - 1) != "." }
+    names = Array(Set(unqualified.map { tree.tokens[$0].text }).prefix(SchemaDiscovery.fieldsMax))
     self.source = source
     self.open = open
   }

@@ -1,14 +1,27 @@
 // Says what to write instead of the syntax of other databases.
 import Wire
 
-extension StatementOutline {
+extension SyntaxTree {
+  private static let precedingText = Set(
+    words: "= == != <> is < <= > >= between like glob regexp -> ->>")
+
+  /// The double-quoted names in positions where a string is likely, by token index.
+  var likelyStrings: [Int] {
+    let lists = expressions.filter { $0.kind == .membership }
+    let items = Set(lists.flatMap { $0.children.dropFirst().map(\.token) })
+    return columns.filter { !$0.isQualified }.map(\.token).filter {
+      tokens[$0].isDoubleQuoted
+        && (items.contains($0) || Self.precedingText.contains(text.syntax(at: $0 - 1)))
+    }
+  }
+
   /// The quoted form of each name such as `user-agent`, which SQL reads as a subtraction, by its parts.
   var dashedNames: [String: String] {
     var names: [String: String] = [:]
     var end = 0
-    for start in indices(with: .column) where start >= end && tokens[start].kind == .word {
+    for start in columns.map(\.token) where start >= end && tokens[start].kind == .word {
       end = start + 1
-      while syntax(at: end) == "-", end + 1 < tokens.count, tokens[end + 1].kind == .word,
+      while text.syntax(at: end) == "-", end + 1 < tokens.count, tokens[end + 1].kind == .word,
         tokens[end - 1].range.upperBound + 1 == tokens[end + 1].range.lowerBound
       {
         end += 2
@@ -34,6 +47,7 @@ extension SQLText {
       return "To list the streams, use GET /v1/streams or `millrace streams list`."
     case (_, "describe") where index == 0:
       return "Streams have no schema. To see a stream's fields, use SELECT * FROM stream LIMIT 10."
+    case ("in", _) where word(0) != "(": return Self.listNote
     case ("&", "&"): return "Use AND instead of &&."
     case (_, "rlike"), (_, "similar"): return "Use text ~ pattern."
     case (_, "#") where word(1).hasPrefix(">"), (_, "@") where word(1) == ">":

@@ -4,11 +4,14 @@ import Glibc
 import Wire
 
 extension SQLText {
-  mutating func makeLiteralsExact(using connection: SQLConnection) {
+  mutating func makeLiteralsExact(in tree: SyntaxTree, using connection: SQLConnection) {
+    for test in tree.expressions
+    where test.kind == .membership || test.isComparison && !test.isInequality {
+      for operand in test.children { rewriteBigInteger(operand) }
+    }
     for (index, token) in tokens.enumerated() where token.kind == .number {
-      if token.text.utf8.allSatisfy({ $0 &- UInt8(ascii: "0") <= 9 }) {
-        if token.text.utf8.count > 18 { rewriteBigInteger(at: index) }
-      } else if let number = Double(token.text), number.isFinite,
+      if token.text.utf8.contains(where: { $0 &- UInt8(ascii: "0") > 9 }),
+        let number = Double(token.text), number.isFinite,
         !token.text.asciiLowercased.hasPrefix("0x"),
         token.text.utf8.count > 5 || token.text.utf8.contains(where: { $0 | 0x20 == 0x65 })
       {
@@ -24,17 +27,13 @@ extension SQLText {
 
   /// SQLite would round an integer beyond 64 bits, while a field holds it as a blob of digits. In a test for equality,
   /// the literal becomes such a blob too.
-  private mutating func rewriteBigInteger(at index: Int) {
-    let start = outline.syntax(at: index - 1) == "-" ? index - 1 : index
-    let digits = tokens[start...index].map(\.text).joined()
-    guard Int64(digits) == nil else { return }
-    let before = outline.syntax(at: start - 1)
-    let isOperand =
-      StatementOutline.equalities.contains(before)
-      || (before == "not" && outline.syntax(at: start - 2) == "is")
-      || (start == index && StatementOutline.equalities.contains(outline.syntax(at: index + 1)))
-    guard isOperand || outline.isListItem(at: start) else { return }
-    if start < index { replace(start, with: " ") }
-    replace(index, with: " x'" + digits.utf8.map { String($0, radix: 16) }.joined() + "'")
+  private mutating func rewriteBigInteger(_ operand: Expression) {
+    let literal = operand.kind == .prefix && operand.name == "-" ? operand.children[0] : operand
+    guard tokens[literal.token].kind == .number, literal.name.utf8.count > 18,
+      literal.name.allSatisfy(\.isNumber),
+      case let digits = tokens[operand.range].map(\.text).joined(), Int64(digits) == nil
+    else { return }
+    if literal !== operand { replace(operand.token, with: " ") }
+    replace(literal.token, with: " x'" + digits.utf8.map { String($0, radix: 16) }.joined() + "'")
   }
 }

@@ -2,7 +2,8 @@
 import Wire
 
 package struct SQLText {
-  package let outline: StatementOutline
+  /// An unquoted stream name such as `shop.new-orders` is a single token of the kind `quotedName`.
+  package let tokens: [SQLToken]
   let clause: SQLError.Clause
   let bytes: [UInt8]
   /// The bytes that the user wrote. The others wrap an expression in a statement.
@@ -11,8 +12,6 @@ package struct SQLText {
   private var origin: (bytes: [UInt8], offsets: [Int32])?
   /// Whether a user has just sent the text, so that a mistake in it is an error.
   var rejectsMistakes = false
-  /// The token at which parsing failed. Such a text is compiled only to find SQLite's description of the error.
-  var unparsedToken: Int?
   /// See `BoundStatement.resultSchema`.
   var resultSchema: String?
   /// New text for tokens, by their index.
@@ -30,10 +29,9 @@ package struct SQLText {
     self.clause = clause
     bytes = Array(prefix.utf8) + text.utf8 + suffix.utf8
     userRange = prefix.utf8.count..<(bytes.count - suffix.utf8.count)
-    outline = StatementOutline(SQLToken.all(in: bytes))
-    for index in outline.indices(with: .table) where tokens[index].kind == .quotedName {
-      replacements[index] = tokens[index].text.sqlQuoted
-    }
+    let (tokens, streams) = SQLToken.all(in: bytes).joiningStreamNames()
+    self.tokens = tokens
+    for index in streams { replacements[index] = tokens[index].text.sqlQuoted }
   }
 
   /// Returns the result of binding, which has the same prefix and suffix. Its errors point into this text.
@@ -48,7 +46,10 @@ package struct SQLText {
     return text
   }
 
-  package var tokens: [SQLToken] { outline.tokens }
+  /// Returns the `syntax` of the token at `index`, or "" if there is none.
+  package func syntax(at index: Int) -> String {
+    tokens.indices.contains(index) ? tokens[index].syntax : ""
+  }
 
   /// The indices of the tokens that the user wrote.
   var userTokens: [Int] {
@@ -90,10 +91,6 @@ package struct SQLText {
     return String(
       decoding: bytes[tokens[first].range.lowerBound..<tokens[last].range.upperBound], as: UTF8.self
     )
-  }
-
-  func isInBrackets(_ index: Int) -> Bool {
-    bytes[tokens[index].range.lowerBound] == UInt8(ascii: "[")
   }
 
   /// Appends `number` to a name, so that SQLite, which ignores case, tells it from other spellings.
@@ -160,6 +157,29 @@ package struct SQLText {
       if token.text.unicodeScalars.contains(Self.marker) {
         throw error("SQL cannot contain the noncharacter U+FDD0. Use char(64976).", at: index)
       }
+      if token.kind == .word, let first = token.text.unicodeScalars.first,
+        "‘’“”".unicodeScalars.contains(first)
+      {
+        throw error(
+          "\(first) is a typographic quote. Write text in ' and names in \".", at: index)
+      }
+      if isSubscript(index) {
+        throw error(
+          "Square brackets do not select an element. Write items->>0 or items->>'$[0].name'.",
+          at: index)
+      }
     }
+  }
+
+  /// Whether the token is the `[0]` of `tags[0]`, which SQLite would read as an alias.
+  private func isSubscript(_ index: Int) -> Bool {
+    let token = tokens[index]
+    guard index > 0, token.kind == .quotedName, !token.text.isEmpty,
+      bytes[token.range.lowerBound] == UInt8(ascii: "["), case let before = tokens[index - 1],
+      before.range.upperBound == token.range.lowerBound
+    else { return false }
+    return before.kind == .symbol
+      ? before.syntax == ")"
+      : !SyntaxParser.reservedWords.contains(before.syntax) && before.syntax != "by"
   }
 }

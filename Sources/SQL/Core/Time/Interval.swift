@@ -17,7 +17,7 @@ struct Interval {
     ]
     return Dictionary(
       uniqueKeysWithValues: all.flatMap { names, months, microseconds in
-        StatementOutline.words(names).map { ($0, (months, microseconds)) }
+        Set(words: names).map { ($0, (months, microseconds)) }
       })
   }()
 

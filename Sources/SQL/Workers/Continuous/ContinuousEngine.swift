@@ -1,6 +1,6 @@
 // Runs one continuous query or view with its state file, synchronously, inside a worker process.
 //
-// - `ContinuousStatement` compiles the SQL, and `SourceUse` and `ViewOutline` reject what cannot be maintained.
+// - `ContinuousStatement` compiles the SQL, and `SourceUse` and `ViewSelect` reject what cannot be maintained.
 // - `EvaluatorChoice` then splits a view into stages, or runs it again if it has `refresh`.
 // - A `ContinuousOperator` evaluates each step: per record, as a view, or by event time.
 // - `StateFile` holds all state as ordered keys and values, and logs each change for the journal.

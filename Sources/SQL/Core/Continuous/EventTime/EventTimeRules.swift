@@ -26,8 +26,8 @@ extension ContinuousStatement {
     case .calendar: break
     case .session(let gap, _):
       try Self.check(gap, "window.gap", atLeast: 1)
-      guard definition.windowFilter == nil, let outline = try? ViewOutline(self),
-        !outline.condition.isEmpty
+      guard definition.windowFilter == nil, let view = try? ViewSelect(self),
+        view.select.condition != nil
       else { break }
       connection.checks.notes.insert(
         "WHERE applies after a session has formed, so the records that it excludes still keep "

@@ -16,13 +16,12 @@ final class ImmediateJoin {
     guard let join = statement.definition.joins.first(where: \.isImmediate),
       case .interval(let before, let after) = join.kind
     else { return nil }
-    guard statement.inputs.count == 2, let view = try? ViewOutline(statement), !view.aggregates,
-      view.order.isEmpty,
-      view.limit.isEmpty, !view.tokens[view.from].contains(where: { $0.syntax == "left" }),
-      case let named = view.text.outline.scopes[0].tables, named.count == 2,
-      let first = named.first(where: {
-        SQLText.restoringNames(in: view.tokens[$0.token].text) != join.table
-      })
+    guard statement.inputs.count == 2, let view = try? ViewSelect(statement),
+      !view.select.isAggregate,
+      view.select.order.isEmpty, view.limit.isEmpty,
+      !view.select.sources.contains(where: \.isOptional),
+      case let named = view.select.sources.filter(\.isNamed), named.count == 2,
+      let first = named.first(where: { view.names.stream(of: $0) != join.table })?.qualifier
     else {
       throw SQLError(
         .invalid,
@@ -38,9 +37,8 @@ final class ImmediateJoin {
       statement.tables[1].hasSingleRow
     ) = (false, false, true)
     let derived = try statement.derive(
-      "SELECT \(first.qualifier.sqlQuoted)._key AS \(SQLText.marker)key, "
-        + view.text.source(
-          of: view.results[0].lowerBound..<max(view.from.upperBound, view.condition.upperBound)))
+      "SELECT \(view.tokens[first].text.sqlQuoted)._key AS \(SQLText.marker)key, "
+        + view.tree.text.source(of: view.select.resultRange.lowerBound..<view.filtering.upperBound))
     backward = try QueryOutputWriter(
       statement, derived: (derived, RowEncoder(statement.compiled, derived: derived)))
     backward.keyColumn = 0

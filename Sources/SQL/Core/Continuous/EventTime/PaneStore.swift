@@ -41,16 +41,15 @@ final class PaneStore: SlotRows, ObjectEncoder {
   /// Returns nil if the statement needs the window's records. Stored queries depend on this choice, so a later version
   /// may accept more statements but never fewer.
   init?(_ statement: ContinuousStatement, grid: WindowGrid, in state: StateFile) throws(SQLError) {
-    guard statement.definition.usesPanes, let outline = try? ViewOutline(statement),
-      outline.aggregates,
-      case let scope = outline.text.outline.scopes[0], scope.tables.count == 1,
-      !scope.hasOtherSources,
+    guard statement.definition.usesPanes, let view = try? ViewSelect(statement),
+      view.select.isAggregate,
+      view.select.soleTable != nil,
       // Merging would lose the booleans in built JSON, and the collations and tie-breakers of ORDER BY.
-      !outline.tokens.contains(where: { Self.unsupported.contains($0.text.asciiLowercased) }),
-      !outline.order.contains(where: {
-        outline.tokens[$0.expression].contains { $0.text == "_time" }
+      !view.tokens.contains(where: { Self.unsupported.contains($0.text.asciiLowercased) }),
+      !view.select.order.contains(where: {
+        view.tokens[$0.expression.range].contains { $0.text == "_time" }
       }),
-      let plan = try? AggregatePlan(outline, compiled: statement.compiled, mergesPanes: true),
+      let plan = try? AggregatePlan(view, compiled: statement.compiled, mergesPanes: true),
       !plan.slots.contains(where: {
         $0.function.isSpread || $0.isDistinct && $0.function.choosesValue
       }),
@@ -64,8 +63,8 @@ final class PaneStore: SlotRows, ObjectEncoder {
       isKey
         ? .first : function.choosesValue && function != .min && function != .max ? .minBy : function
     }
-    (columns, connection) = (outline.columns, statement.connection)
-    (run, objectWriter) = (RecordRun(input, of: statement), ObjectWriter(outline.columns))
+    (columns, connection) = (view.columns, statement.connection)
+    (run, objectWriter) = (RecordRun(input, of: statement), ObjectWriter(view.columns))
     feed = SourceFeed(includesHeaders: false)
     scan = try state.connection.prepare(StateFile.selectRange)
     table = try SlotTable(plan, rows: self, on: connection)
@@ -78,8 +77,9 @@ final class PaneStore: SlotRows, ObjectEncoder {
     statement.tables[0].source = feed
   }
 
-  private static let unsupported = StatementOutline.words(
-    "collate json json_array json_insert json_object json_quote json_replace json_set")
+  private static let unsupported = Set(
+    words:
+      "collate json json_array json_insert json_object json_quote json_replace json_set")
 
   /// Has no effect if it throws an error that the record caused.
   func add(_ row: RecordRow, time: Int64, group: RawBytes) throws(SQLError) {

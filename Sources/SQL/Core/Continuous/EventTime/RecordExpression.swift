@@ -36,12 +36,12 @@ final class RecordExpression {
         text, in: .statement, prefix: "SELECT (", suffix: "\n) AS _result FROM _record")
       // The columns only reveal mistakes, because the meaning must be the same without them.
       if table != nil { _ = try written.boundAsFilter(of: table, subject: "The expression") }
-      var sql = try written.boundAsFilter(subject: "The expression")
+      var sql = try written.boundAsFilter(subject: "The expression").text
       sql.rejectsMistakes = owner.isExact
       let connection = try SQLConnection(isDeterministic: true)
       connection.isExact = owner.isExact
       let feed = SourceFeed(includesHeaders: false)
-      let statement = try CompiledStatement(sql, on: connection, source: feed)
+      let statement = try CompiledStatement(SyntaxTree(sql), on: connection, source: feed)
       usesHeaders = statement.usesHeaders
       let tokens = sql.userTokens.map { sql.tokens[$0] }
       if tokens.count == 1, tokens[0].isName, tokens[0].text == "_time" {

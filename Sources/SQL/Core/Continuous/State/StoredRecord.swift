@@ -15,7 +15,7 @@ struct StateRecord {
     let text = statement.text
     keepsHeaders = text.tokens.contains { $0.isName && $0.text == "_headers" }
     let isWhole =
-      text.outline.scopes.contains { !$0.stars.isEmpty && !$0.isExistenceTest }
+      statement.tree.selects.contains { $0.hasStar && !$0.isExistenceTest }
       || text.tokens.contains { $0.isName && $0.text == "_value" }
     let names = statement.columns.fields.map(\.name) + statement.columns.hiddenNames
     fields = isWhole ? nil : names.map { Array($0.utf8) }

@@ -35,11 +35,10 @@ struct JoinDeltas {
   private(set) var items: [Item] = []
 
   /// - Parameter from: The `FROM` clause, with numbered parameters.
-  init(from: String, of view: ViewOutline) throws(SQLError) {
+  init(from: String, of view: ViewSelect) throws(SQLError) {
     let text = SQLText("SELECT 1 FROM " + from, in: .statement)
-    guard let tree = SyntaxTree(text.tokens), case let select = tree.root.selects[0],
-      !select.hasIrregularJoin,
-      select.joinColumns.isEmpty, !text.tokens.contains(where: { $0.syntax == "natural" }),
+    guard let tree = try? SyntaxTree(text), case let select = tree.root.selects[0],
+      !select.hasIrregularJoin, select.joinColumns.isEmpty,
       select.sources.count <= Self.itemsMax, case .named = select.sources[0].kind
     else {
       throw view.error(

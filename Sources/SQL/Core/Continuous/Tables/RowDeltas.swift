@@ -18,7 +18,7 @@ final class RowDeltas: DeltaSink {
   private var key = ByteBuffer()
   private var value = ByteBuffer()
 
-  init(_ view: ViewOutline, _ join: JoinDeltas, of statement: ContinuousStatement) {
+  init(_ view: ViewSelect, _ join: JoinDeltas, of statement: ContinuousStatement) {
     let auxiliary = Set(statement.stage?.auxiliaryAliases.map(\.sqlQuoted) ?? [])
     removesHiddenMembers = statement.stage?.removesHiddenMembers == true
     let items = join.items.filter { !auxiliary.contains($0.qualifier) }
@@ -26,8 +26,12 @@ final class RowDeltas: DeltaSink {
       "\(item.qualifier).\(item.table == nil ? "fullkey" : "_key") AS \(SQLText.marker)key\(index)"
     }
     // The statements order the tables differently.
-    let results = view.results.flatMap { item in
-      view.sql(item) == "*" ? join.items.map { $0.qualifier + ".*" } : [view.text.source(of: item)]
+    let results = view.select.results.flatMap { result -> [String] in
+      let first = result.expression?.range.lowerBound ?? result.nameToken
+      guard let first else { return join.items.map { $0.qualifier + ".*" } }
+      let last =
+        result.expression.map { result.nameToken ?? $0.range.upperBound } ?? result.starToken
+      return [view.tree.text.source(of: first..<last + 1)]
     }
     columns = (keys + results).joined(separator: ", ")
     keyTables = items.map(\.table)

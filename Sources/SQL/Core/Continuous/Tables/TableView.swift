@@ -55,25 +55,25 @@ final class TableView: ContinuousOperator {
   /// The stored records of plain streams that the current erasure has yet to retract.
   private var erasedRecords: [(input: Int, key: ByteBuffer)] = []
 
-  init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
+  init(_ statement: ContinuousStatement, view: ViewSelect, state: StateFile) throws(SQLError) {
     (connection, self.state) = (statement.connection, state)
     publishesCommits = statement.definition.publishesCommits
     isStage = statement.stage != nil
     keyParameter = Int(sqlite3_bind_parameter_count(statement.compiled.handle)) + 1
-    store = try GroupStore(for: statement, outline, in: state)
+    store = try GroupStore(for: statement, view, in: state)
     let (join, condition): (JoinDeltas, String)
-    if outline.aggregates, !outline.showsCurrentValues {
-      let plan = try AggregatePlan(outline, compiled: statement.compiled, hasLists: true)
+    if view.select.isAggregate, !view.showsCurrentValues {
+      let plan = try AggregatePlan(view, compiled: statement.compiled, hasLists: true)
       (join, condition, keyResults) = (
-        try JoinDeltas(from: plan.from, of: outline), plan.condition, plan.keyResults
+        try JoinDeltas(from: plan.from, of: view), plan.condition, plan.keyResults
       )
       sink = GroupDeltas(plan, join, of: statement, in: state)
     } else {
-      join = try JoinDeltas(from: outline.sql(outline.from), of: outline)
-      condition = [outline.condition, outline.having].filter { !$0.isEmpty }.map {
-        "(\(outline.sql($0)))"
+      join = try JoinDeltas(from: view.sql(view.from), of: view)
+      condition = [view.select.condition, view.select.having].compactMap { $0 }.map {
+        "(\(view.sql($0)))"
       }.joined(separator: " AND ")
-      sink = RowDeltas(outline, join, of: statement)
+      sink = RowDeltas(view, join, of: statement)
     }
     feed = SourceFeed(includesHeaders: StateRecord(for: statement.compiled).keepsHeaders)
     joinsTables = join.items.count { $0.table != nil } > 1

@@ -30,8 +30,8 @@ struct AggregatePlan {
     /// The text of the term or first argument, and of the call's `FILTER`.
     var argument = ""
     var filter: String?
-    /// The identity of a call's argument, if that is a single token.
-    var argumentIdentity: [UInt8]?
+    /// Set if that term or argument is the `_key` of a table.
+    var keyTable: String?
     /// Set for an aggregate that needs all of its rows. The slot is then a JSON array with the arguments of each row,
     /// and this is the aggregate over its elements.
     var listCall: String?
@@ -44,8 +44,9 @@ struct AggregatePlan {
   }
 
   static let slotsMax = 500
-  private static let listAggregates = StatementOutline.words(
-    "group_concat json_group_array median percentile percentile_at sorted_agg")
+  private static let listAggregates = Set(
+    words:
+      "group_concat json_group_array median percentile percentile_at sorted_agg")
   static let groupTable = "\(SQLText.marker)group"
 
   /// The terms come first.
@@ -58,17 +59,14 @@ struct AggregatePlan {
   var inputSQL: String { inputSQL(selecting: inputColumns) }
   /// Nil if all results are slots and there is no `HAVING`.
   private(set) var outputSQL: String?
-  var termCount: Int { terms.count }
-  var isGroupedByKey: Bool {
-    terms.count == 1 && terms[0].count == 1 && terms[0].first?.column == "_key"
-  }
+  let termCount: Int
+  private(set) var isGroupedByKey = false
 
-  private let view: ViewOutline
-  private var terms: [ViewExpression] = []
-  /// The terms that depend on a column, longest first, with their precedence.
-  private var matchable: [(slot: Int, precedence: Int?)] = []
-  /// The calls of the slots after the terms.
-  private var calls: [ViewExpression] = []
+  private let view: ViewSelect
+  /// The terms that depend on a column.
+  private var terms: [(slot: Int, value: Expression, identity: [UInt8])] = []
+  /// The slot of each aggregate call, by its identity.
+  private var calls: [[UInt8]: Int] = [:]
   private let mergesPanes: Bool
   private let hasLists: Bool
   private let scalesOfSums: [Int: Int]
@@ -90,69 +88,56 @@ struct AggregatePlan {
   ///   every result column, followed by whether each term is a boolean.
   /// - Parameter hasLists: Whether the evaluator supports `Slot.listCall`.
   init(
-    _ view: ViewOutline, compiled: CompiledStatement, mergesPanes: Bool = false,
+    _ view: ViewSelect, compiled: CompiledStatement, mergesPanes: Bool = false,
     hasLists: Bool = false
   ) throws(SQLError) {
     (self.mergesPanes, self.hasLists) = (mergesPanes, hasLists)
     self.view = view
     (scalesOfSums, longAggregates) = (compiled.scalesOfSums, compiled.longAggregates)
-    for item in view.results where view.tokens[item.upperBound - 1].syntax == "*" {
+    let select = view.select
+    termCount = select.groupTerms.count
+    for star in select.results where star.expression == nil {
       throw view.error(
         "A view can select * only from one stream with GROUP BY _key and no aggregate. Name the "
-          + "columns.", at: item.upperBound - 1)
+          + "columns.", at: star.starToken)
     }
-    var reader = ViewExpressionReader(view, compiled: compiled)
-    for range in view.groupTerms {
-      let position = try ordinal(in: range)
-      let term = try reader.read(
-        position.map { reader.results[$0] } ?? range, resolvingAliases: position == nil)
-      try addTerm(term.withoutParentheses)
-    }
-    matchable = terms.indices.filter { terms[$0].contains { $0.column != nil } }
-      .ordered { terms[$0].count > terms[$1].count }.map { ($0, terms[$0].precedence) }
-
+    for term in select.groupTerms { try addTerm(term) }
     var computed: [String] = []
-    for range in reader.results {
-      let (sql, slot) = try rewrite(reader.read(range, resolvingAliases: false).withoutParentheses)
+    for result in select.results.compactMap(\.expression) {
+      let (sql, slot) = try rewrite(result.withoutParentheses)
       results.append(slot.map(Result.slot) ?? .computed(computed.count))
       if slot == nil || mergesPanes { computed.append(sql) }
     }
-    let having = try rewrite(reader.read(view.having, resolvingAliases: true)).sql
+    var having = ""
+    if let condition = select.having { having = try rewrite(condition).sql }
     if mergesPanes {
-      outputSQL = try mergeSQL(computed, having: having, reader: &reader)
+      outputSQL = try mergeSQL(computed, having: having)
     } else if !computed.isEmpty || !having.isEmpty {
       outputSQL = Self.select(computed, from: Self.groupTable, where: having)
     }
-    from = try reader.read(view.from, resolvingAliases: true).sql
-    condition = try reader.read(view.condition, resolvingAliases: true).sql
+    (from, condition) = (view.sql(view.from), view.sql(select.condition))
   }
 
   /// For each term of the row's key, the position of the result that shows it, if there is one.
   var keyResults: [Int?] {
     guard !isGroupedByKey else { return [] }
-    return terms.indices.map { term in
+    return (0..<termCount).map { term in
       results.firstIndex { if case .slot(term) = $0 { true } else { false } }
     }
   }
 
-  /// Returns the identity of the `_key` of this table, provided that the statement reads the table only once.
-  func keyIdentity(of table: String) -> [UInt8]? {
-    let uses = view.text.outline.scopes[0].tables.filter {
-      SQLText.restoringNames(in: view.tokens[$0.token].text) == table
-    }
-    guard uses.count == 1 else { return nil }
-    return Array("\0\(uses[0].qualifier)\0_key".utf8)
+  func readsOnce(_ table: String) -> Bool {
+    view.select.sources.count { view.names.stream(of: $0) == table } == 1
   }
 
-  /// Returns the term that is the `_key` of this table.
+  /// Returns the term that is the `_key` of this table, provided that the statement reads the table only once.
   func term(withKeyOf table: String) -> Int? {
-    guard let identity = keyIdentity(of: table) else { return nil }
-    return terms.firstIndex { $0.count == 1 && $0.first?.identity == identity }
+    readsOnce(table) ? slots[..<termCount].firstIndex { $0.keyTable == table } : nil
   }
 
   /// Returns where the keys of the groups have the record keys of this table, if they do.
   func rowKeyLayout(of table: String) -> RowKeyLayout? {
-    term(withKeyOf: table).map { terms.count == 1 ? .soleTerm : RowKeyLayout(positions: [$0]) }
+    term(withKeyOf: table).map { termCount == 1 ? .soleTerm : RowKeyLayout(positions: [$0]) }
   }
 
   /// The kinds of the columns of `groupTable`, given those of the input statement.
@@ -168,25 +153,22 @@ struct AggregatePlan {
     return Dictionary(uniqueKeysWithValues: kinds)
   }
 
-  private mutating func mergeSQL(
-    _ columns: [String], having: String, reader: inout ViewExpressionReader
-  ) throws(SQLError) -> String {
+  private mutating func mergeSQL(_ columns: [String], having: String) throws(SQLError) -> String {
     var order: [String] = []
-    for term in view.order {
-      var sql = view.result(sortedBy: term).map { "\($0 + 1)" }
-      if sql == nil { sql = try rewrite(reader.read(term.expression, resolvingAliases: true)).sql }
+    for term in view.select.order {
+      var sql = view.result(sortedBy: term.expression).map { "\($0 + 1)" }
+      if sql == nil { sql = try rewrite(term.expression).sql }
       order.append(
         "\(sql ?? "") \(term.isDescending ? "DESC" : "") "
-          + "NULLS \(term.hasNullsFirst ? "FIRST" : "LAST")"
+          + "NULLS \(term.hasNullsFirst ?? !term.isDescending ? "FIRST" : "LAST")"
       )
     }
+    let terms = 0..<termCount
     let clauses = [
-      ("GROUP BY", terms.indices.map(Self.columnName).joined(separator: ", ")), ("HAVING", having),
-      ("ORDER BY", order.joined(separator: ", ")),
-      ("LIMIT", try reader.read(view.limit, resolvingAliases: false).sql),
+      ("GROUP BY", terms.map(Self.columnName).joined(separator: ", ")), ("HAVING", having),
+      ("ORDER BY", order.joined(separator: ", ")), ("LIMIT", view.sql(view.limit)),
     ]
-    return Self.select(
-      columns + terms.indices.map(Self.extraColumnName), from: Self.groupTable, where: "")
+    return Self.select(columns + terms.map(Self.extraColumnName), from: Self.groupTable, where: "")
       + clauses.filter { !$0.1.isEmpty }.map { " \($0.0) \($0.1)" }.joined()
   }
 
@@ -208,132 +190,133 @@ struct AggregatePlan {
       + (condition.isEmpty ? "" : " WHERE \(condition)")
   }
 
-  /// Returns the index of the result column that a term such as `2` stands for.
-  private func ordinal(in term: Range<Int>) throws(SQLError) -> Int? {
-    let operands = view.tokens[term].filter { !["(", ")", "+", "-"].contains($0.syntax) }
-    guard operands.count == 1, operands[0].kind == .number else { return nil }
-    guard term.count == 1, let number = Int(operands[0].text),
-      view.results.indices.contains(number - 1)
-    else {
-      throw view.error(
-        "A number in GROUP BY must be the position of a result column. Name the column instead.",
-        at: term.lowerBound)
-    }
-    return number - 1
+  private func keyTable(_ value: Expression) -> String? {
+    view.isKey(value) ? view.names.source(of: value).flatMap(view.names.stream) : nil
   }
 
-  private mutating func addTerm(_ term: ViewExpression) throws(SQLError) {
-    var slot = Slot(function: .first, inputColumn: inputColumns.count, argument: term.sql)
-    let outermost = term.topLevel
-    if term.count == 1, let name = term.first?.column {
-      let metadata = TableColumns.Metadata.named(name)
+  private mutating func addTerm(_ written: Expression) throws(SQLError) {
+    let operands = view.tokens[written.range].filter { !["(", ")", "+", "-"].contains($0.syntax) }
+    let named = view.names.expression(ofTerm: written)
+    guard operands.map(\.kind) != [.number] || written.kind == .literal && named !== written else {
+      throw view.error(
+        "A number in GROUP BY must be the position of a result column. Name the column instead.",
+        at: written.range.lowerBound)
+    }
+    let term = named.withoutParentheses
+    var slot = Slot(
+      function: .first, inputColumn: inputColumns.count, argument: view.sql(term),
+      keyTable: keyTable(term))
+    if term.kind == .column {
+      let metadata = TableColumns.Metadata.named(view.tokens[term.token].text)
       slot.type = metadata?.type ?? "BLOB"
       slot.isField = metadata == nil
-    } else if outermost.count == 2, term.first?.syntax == "cast" {
-      let inner = term.dropFirst(2).dropLast()
-      slot.type = inner.topLevel.first { inner[$0].syntax == "as" }.map { inner[($0 + 1)...].sql }
+    } else if term.kind == .cast {
+      slot.type = view.sql(term.typeTokens)
     }
-    terms.append(term)
-    try add(slot, inputs: [term.sql], at: term)
+    isGroupedByKey = termCount == 1 && view.isKey(term)
+    if term.contains(where: { $0.kind == .column || $0.query != nil }) {
+      terms.append((slots.count, term, view.identity(of: term)))
+    }
+    try add(slot, inputs: [slot.argument], at: written)
   }
 
   /// Replaces aggregate calls and terms with the columns of their slots. Also returns the slot if it stands alone.
-  private mutating func rewrite(_ expression: ViewExpression) throws(SQLError) -> (
+  private mutating func rewrite(_ expression: Expression) throws(SQLError) -> (
     sql: String, slot: Int?
   ) {
-    var parts: [String] = []
-    var lastSlot: Int?
-    var index = expression.startIndex
-    while index < expression.endIndex {
-      let atom = expression[index]
-      if let (slot, end) = try slot(startingAt: index, in: expression) {
-        // The unary plus removes a column's affinity.
-        let name = Self.columnName(ofSlot: slot)
-        if let call = slots[slot].listCall {
-          parts.append("(SELECT \(call) FROM json_each(\(name)))")
-          (lastSlot, index) = (nil, end)
-          continue
-        }
-        let column = slots[slot].type == nil ? "(+\(name))" : name
-        let value = mergesPanes && slot >= termCount ? merged(slot) : column
-        let converted =
-          slots[slot].isDecimalKey
-          ? "\(LongDecimalFunctions.fromKey)(\(value))"
-          : slots[slot].scale.map { "\(DecimalFunctions.fromUnits)(\(value), \($0))" }
-        parts.append(converted ?? value)
-        (lastSlot, index) = (converted == nil ? slot : nil, end)
-      } else if atom.column != nil {
-        throw view.error(explainUngrouped(atom), at: atom.token)
+    var replacements: [Int: (end: Int, sql: String)] = [:]
+    var pending = [expression]
+    while let part = pending.popLast() {
+      let sql: String
+      if let alias = view.names.aliased(by: part) {
+        sql = "(\(try rewrite(alias).sql))"
+      } else if let slot = try slot(of: part) {
+        let (value, isPlain) = value(ofSlot: slot)
+        if part === expression { return (value, isPlain ? slot : nil) }
+        sql = value
+      } else if part.kind == .column, view.names.source(of: part)?.select === view.select {
+        throw view.error(explainUngrouped(part), at: part.range.lowerBound)
       } else {
-        parts.append(atom.sql)
-        index += 1
+        pending += (part.parts + (part.query?.selects.flatMap(\.expressions) ?? [])).reversed()
+        continue
       }
+      replacements[part.range.lowerBound] = (part.range.upperBound, sql)
     }
-    return (parts.joined(separator: " "), parts.count == 1 ? lastSlot : nil)
+    return (view.sql(Range(expression.range), replacing: replacements), nil)
   }
 
-  private func explainUngrouped(_ column: Atom) -> String {
-    let outline = view.text.outline
-    let isAlias = outline.indices(with: .alias).contains { view.tokens[$0].text == column.sql }
-    guard !isAlias || !view.having.contains(column.token) else {
-      return "In HAVING, \(column.sql) means the field and not the result column of the same name. "
+  /// Returns how the output statement reads a slot, and whether that is the stored value.
+  private func value(ofSlot slot: Int) -> (sql: String, isPlain: Bool) {
+    let name = Self.columnName(ofSlot: slot)
+    if let call = slots[slot].listCall {
+      return ("(SELECT \(call) FROM json_each(\(name)))", false)
+    }
+    // The unary plus removes a column's affinity.
+    let column = slots[slot].type == nil ? "(+\(name))" : name
+    let value = mergesPanes && slot >= termCount ? merged(slot) : column
+    let converted =
+      slots[slot].isDecimalKey
+      ? "\(LongDecimalFunctions.fromKey)(\(value))"
+      : slots[slot].scale.map { "\(DecimalFunctions.fromUnits)(\(value), \($0))" }
+    return (converted ?? value, converted == nil)
+  }
+
+  private func explainUngrouped(_ column: Expression) -> String {
+    let name = view.sql(column)
+    if column.clause == .having, !column.isQualified,
+      view.names.result(named: column.name, in: view.select) != nil
+    {
+      return "In HAVING, \(name) means the field and not the result column of the same name. "
         + "Repeat the column's expression, or give it another name."
     }
-    let isInExpression = terms.contains { $0.contains(column) }
+    let isInExpression = terms.contains {
+      $0.value.contains { $0.kind == .column && $0.name == column.name }
+    }
     return
-      "\(column.sql) is neither in GROUP BY nor inside an aggregate, so its value would come from "
-      + "an arbitrary record. Add it to GROUP BY, or use last(\(column.sql))."
+      "\(name) is neither in GROUP BY nor inside an aggregate, so its value would come from "
+      + "an arbitrary record. Add it to GROUP BY, or use last(\(name))."
       + (isInExpression ? " To use a GROUP BY expression, repeat all of it in parentheses." : "")
   }
 
-  private mutating func slot(startingAt start: Int, in expression: ViewExpression) throws(SQLError)
-    -> (Int, end: Int)?
-  {
-    guard expression[start].isAggregateCall else {
-      let match = matchable.first { slot, precedence in
-        expression[start...].starts(with: terms[slot])
-          && expression.isSubexpression(start..<start + terms[slot].count, precedence: precedence)
-      }
-      return match.map { ($0.slot, start + terms[$0.slot].count) }
+  /// Returns nil unless the expression is a term or an aggregate call.
+  private mutating func slot(of value: Expression) throws(SQLError) -> Int? {
+    guard value.isAggregate, value.select === view.select else {
+      let similar = terms.filter { $0.value.kind == value.kind && $0.value.name == value.name }
+      let identity = similar.isEmpty ? [] : view.identity(of: value)
+      return similar.first { $0.identity == identity }?.slot
     }
-    let argumentsEnd = expression.end(ofGroupAt: start + 1)
-    let hasFilter =
-      expression[argumentsEnd...].prefix(2).map(\.sql.asciiLowercased) == ["filter", "("]
-    let end = hasFilter ? expression.end(ofGroupAt: argumentsEnd + 1) : argumentsEnd
-    let call = expression[start..<end]
-    if let known = calls.firstIndex(of: call) { return (terms.count + known, end) }
-    try addAggregate(
-      call, arguments: expression[(start + 2)..<(argumentsEnd - 1)],
-      filter: hasFilter ? expression[(argumentsEnd + 3)..<(end - 1)] : nil)
-    return (slots.count - 1, end)
+    let identity = view.identity(of: value)
+    if calls[identity] == nil {
+      calls[identity] = slots.count
+      try addAggregate(value)
+    }
+    return calls[identity]
   }
 
-  private mutating func addAggregate(
-    _ call: ViewExpression, arguments: ViewExpression, filter: ViewExpression?
-  ) throws(SQLError) {
-    let token = call[call.startIndex].token
-    let name = view.tokens[token].text.asciiLowercased
-    let isDistinct = arguments.first?.syntax == "distinct"
-    let list = arguments.dropFirst(isDistinct || arguments.first?.syntax == "all" ? 1 : 0)
-    if hasLists, Self.listAggregates.contains(name) {
-      let commas = list.topLevel.filter { list[$0].syntax == "," }
-      let elements = (0...commas.count).map { "value->>\($0)" }.joined(separator: ", ")
-      var slot = Slot(function: .min, inputColumn: inputColumns.count)
-      slot.listCall = "\(name)(\(isDistinct ? "DISTINCT " : "")\(elements))"
-      let ends = [list.startIndex - 1] + commas + [list.endIndex]
-      let values = zip(ends, ends.dropFirst()).enumerated().map { index, end in
-        let value = list[(end.0 + 1)..<end.1].sql
-        guard longAggregates[token]?.dropFirst(index).first == true else { return value }
-        // The numbers in a list are read as reals, so the sort keys of `sorted_agg` become text.
-        guard index < 3 else {
-          return "'_' || nullif(hex(\(LongDecimalFunctions.key)(\(value))), '')"
-        }
-        let isRounded = name.contains("percentile") || name == "median"
-        return "\(isRounded ? LongDecimalFunctions.nearest : LongDecimalFunctions.short)(\(value))"
+  private mutating func addList(_ call: Expression, isDistinct: Bool) throws(SQLError) {
+    let (name, isLong) = (call.name, longAggregates[call.token] ?? [])
+    let elements = call.children.indices.map { "value->>\($0)" }.joined(separator: ", ")
+    var slot = Slot(function: .min, inputColumn: inputColumns.count)
+    slot.listCall = "\(name)(\(isDistinct ? "DISTINCT " : "")\(elements))"
+    let values = call.children.map(view.sql).enumerated().map { index, value in
+      guard isLong.dropFirst(index).first == true else { return value }
+      // The numbers in a list are read as reals, so the sort keys of `sorted_agg` become text.
+      guard index < 3 else {
+        return "'_' || nullif(hex(\(LongDecimalFunctions.key)(\(value))), '')"
       }
-      let row = "json_array(\(values.joined(separator: ", ")))"
-      calls.append(call)
-      return try add(slot, inputs: [filter.map { Self.filtered(row, by: $0.sql) } ?? row], at: call)
+      let isRounded = name.contains("percentile") || name == "median"
+      return "\(isRounded ? LongDecimalFunctions.nearest : LongDecimalFunctions.short)(\(value))"
+    }
+    let row = "json_array(\(values.joined(separator: ", ")))"
+    let input = call.filter.map { Self.filtered(row, by: view.sql($0)) } ?? row
+    try add(slot, inputs: [input], at: call)
+  }
+
+  private mutating func addAggregate(_ call: Expression) throws(SQLError) {
+    let (token, name, filter) = (call.token, call.name, call.filter.map(view.sql))
+    let isDistinct = view.tokens[token + 2].syntax == "distinct"
+    if hasLists, Self.listAggregates.contains(name) {
+      return try addList(call, isDistinct: isDistinct)
     }
     guard var function = Accumulator.Function(rawValue: name) else {
       let written = ["sorted_agg": "string_agg() or array_agg", "percentile_at": "percentile_cont"]
@@ -343,12 +326,13 @@ struct AggregatePlan {
           + "views support count, sum, total, avg, min, max, first, last, min_by, max_by, stddev "
           + "and variance.", at: token)
     }
-    var inputs = [list.isEmpty || list.sql == "*" ? "1" : list.sql]
-    if let comma = list.topLevel.first(where: { list[$0].syntax == "," }) {
-      inputs = [list[..<comma].sql, list[(comma + 1)...].sql]
-      if function == .maxBy, list[comma...].contains(where: { $0.column == "_time" }) {
-        function = .latest
-      }
+    var inputs = call.children.isEmpty ? ["1"] : call.children.map(view.sql)
+    if function == .maxBy, let rank = call.children.last,
+      rank.contains(where: {
+        view.resolved($0).kind == .column && view.resolved($0).name == "_time"
+      })
+    {
+      function = .latest
     }
     let isLong = longAggregates[token]?.last == true
     let isDecimalKey = isLong && (function == .min || function == .max)
@@ -360,24 +344,23 @@ struct AggregatePlan {
     let scale = scalesOfSums[token]
     if let scale { inputs[0] = "\(DecimalFunctions.toUnits)(\(inputs[0]), \(scale))" }
     let argument = inputs[0]
-    if let filter { inputs = inputs.map { Self.filtered($0, by: filter.sql) } }
-    calls.append(call)
+    if let filter { inputs = inputs.map { Self.filtered($0, by: filter) } }
     try add(
       Slot(
         function: function, isDistinct: isDistinct && ![.min, .max, .first].contains(function),
         inputColumn: inputColumns.count, scale: scale, isDecimalKey: isDecimalKey,
-        argument: argument, filter: filter?.sql,
-        argumentIdentity: list.count == 1 ? list.first?.identity : nil),
+        argument: argument, filter: filter,
+        keyTable: call.children.count == 1 ? keyTable(view.resolved(call.children[0])) : nil),
       inputs: inputs, at: call)
   }
 
-  private mutating func add(_ slot: Slot, inputs: [String], at expression: ViewExpression)
+  private mutating func add(_ slot: Slot, inputs: [String], at expression: Expression)
     throws(SQLError)
   {
     guard slots.count < Self.slotsMax else {
       throw view.error(
         "A view can have at most \(Self.slotsMax) aggregates and GROUP BY terms.",
-        at: expression[expression.startIndex].token)
+        at: expression.range.lowerBound)
     }
     slots.append(slot)
     inputColumns += inputs

@@ -75,8 +75,8 @@ final class AggregateView: ContinuousOperator {
   private var key = ByteBuffer()
   private var scratch = ByteBuffer()
 
-  init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
-    plan = try AggregatePlan(outline, compiled: statement.compiled)
+  init(_ statement: ContinuousStatement, view: ViewSelect, state: StateFile) throws(SQLError) {
+    plan = try AggregatePlan(view, compiled: statement.compiled)
     let inputs = SlotInputs(plan)
     (slots, distinctSets) = (inputs.slots, inputs.sets)
     sharesDistinctEntries = inputs.sets.contains { $0.count > 1 }
@@ -92,7 +92,7 @@ final class AggregateView: ContinuousOperator {
     feed = SourceFeed(for: statement)
     source = statement.inputs[0]
     store = try GroupStore(
-      for: statement, outline, in: state, hasDistinctValues: !inputs.sets.isEmpty,
+      for: statement, view, in: state, hasDistinctValues: !inputs.sets.isEmpty,
       rowsCanFail: statement.connection.isExact && plan.outputSQL != nil)
     distinctValues = DistinctValues(in: state, store: store)
   }
@@ -113,8 +113,8 @@ final class AggregateView: ContinuousOperator {
   func retractor(of target: ErasureTarget) -> Retractor {
     let layout = target.input == nil ? RowKeyLayout.recordKey : plan.rowKeyLayout(of: source.table)
     if let layout { return store.retractor(layout, target) }
-    guard let identity = plan.keyIdentity(of: source.table) else { return Retractor() }
-    let sets = distinctSets.map { $0[0] }.filter { plan.slots[$0].argumentIdentity == identity }
+    let sets = distinctSets.map { $0[0] }.filter { plan.slots[$0].keyTable == source.table }
+    guard plan.readsOnce(source.table) else { return Retractor() }
     return distinctValues.retractor(of: target, in: sets, hasLists: sharesDistinctEntries)
   }
 

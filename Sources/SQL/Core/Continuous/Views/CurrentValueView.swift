@@ -15,22 +15,19 @@ final class CurrentValueView: ContinuousOperator {
   private let encoder: RowEncoder
   private var row = ByteBuffer()
 
-  init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
-    // The clauses keep their order, so the parameters keep their numbers.
-    let text = outline.text
-    let start = text.source(of: 0..<outline.from.upperBound)
-    let condition = outline.condition.isEmpty ? "1" : text.source(of: outline.condition)
+  init(_ statement: ContinuousStatement, view: ViewSelect, state: StateFile) throws(SQLError) {
+    let start = view.tree.text.source(of: 0..<view.from.upperBound)
+    let condition = view.select.condition.map(view.sql) ?? "1"
     let filtered = "\(start) WHERE (\(condition))"
-    if outline.having.isEmpty {
-      (select, matches) = (try statement.derive(filtered), nil)
-    } else {
-      let having = text.source(of: outline.having)
+    if let having = view.select.having.map(view.sql) {
       select = try statement.derive("\(start) WHERE CASE WHEN \(condition) THEN \(having) END")
       matches = try statement.derive(filtered)
+    } else {
+      (select, matches) = (try statement.derive(filtered), nil)
     }
     encoder = RowEncoder(statement.compiled, derived: select)
     feed = SourceFeed(for: statement)
-    store = try GroupStore(for: statement, outline, in: state)
+    store = try GroupStore(for: statement, view, in: state)
   }
 
   func trace(ofInput input: Int) -> InputTrace { InputTrace(rowKey: .recordKey) }

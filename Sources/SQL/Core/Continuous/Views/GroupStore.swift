@@ -58,7 +58,7 @@ final class GroupStore {
   }
 
   convenience init(
-    for statement: ContinuousStatement, _ outline: ViewOutline, in state: StateFile,
+    for statement: ContinuousStatement, _ view: ViewSelect, in state: StateFile,
     hasDistinctValues: Bool = false, rowsCanFail: Bool = false
   ) throws(SQLError) {
     self.init(in: state, scope: statement.keyScope)
@@ -66,13 +66,13 @@ final class GroupStore {
     assert(keep == nil && !statement.definition.publishesCommits || scope.stage == 0)
     keepTimes = statement.definition.keepTimes ?? keep.map { _ in .inline }
     keepMilliseconds = keepTimes.map { _ in keep ?? .max }
-    hasHiddenGroups = !outline.having.isEmpty || statement.isOverTables || rowsCanFail
+    hasHiddenGroups = view.select.having != nil || statement.isOverTables || rowsCanFail
     self.hasDistinctValues = hasDistinctValues
     // `keep` deletes a range of these values for each group, which is slow in a merge tree.
     if hasDistinctValues, keep == nil {
       state.allowMergeTree(for: scope[.distinctValues])
     }
-    top = try TopList(for: statement, outline, in: state, keepsDisplaced: true)
+    top = try TopList(for: statement, view, in: state, keepsDisplaced: true)
   }
 
   /// The keyspaces that together have each published group once.

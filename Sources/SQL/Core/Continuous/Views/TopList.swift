@@ -19,11 +19,16 @@ final class TopList {
     var added: [Candidate] = []
   }
 
+  private struct Direction {
+    var isDescending: Bool
+    var hasNullsFirst: Bool
+  }
+
   private enum Part: UInt8 { case count, listed, waiting }
 
   private let limit: Int64
   private let per: [[UInt8]]
-  private let order: [(name: [UInt8], term: ViewOutline.SortTerm, isDecimal: Bool)]
+  private let order: [(name: [UInt8], term: Direction, isDecimal: Bool)]
   /// False if no row is ever removed, so that one which has left the list cannot return.
   private let keepsDisplaced: Bool
   /// The column that has each row's position in its list.
@@ -37,12 +42,12 @@ final class TopList {
 
   /// Returns nil if the statement has no top list.
   init?(
-    for statement: ContinuousStatement, _ view: ViewOutline, in state: StateFile,
+    for statement: ContinuousStatement, _ view: ViewSelect, in state: StateFile,
     keepsDisplaced: Bool
   ) throws(SQLError) {
     let per = statement.definition.per
-    guard !view.order.isEmpty || !view.limit.isEmpty || !per.isEmpty else { return nil }
-    guard !view.order.isEmpty, let limit = Int64(view.sql(view.limit)), limit > 0 else {
+    guard !view.select.order.isEmpty || !view.limit.isEmpty || !per.isEmpty else { return nil }
+    guard !view.select.order.isEmpty, let limit = Int64(view.sql(view.limit)), limit > 0 else {
       throw view.error(
         "A top list needs both ORDER BY and LIMIT with a positive number, and no OFFSET. To sort "
           + "or page through all rows, do so in the statement that reads the view.",
@@ -55,8 +60,13 @@ final class TopList {
           + "\(view.columns.map(\.name).joined(separator: ", ")).")
     }
     let decimals = statement.compiled.parse()?.longOrderTerms ?? []
-    order = try view.order.enumerated().map { index, term throws(SQLError) in
-      (Array(try Self.column(of: term, in: view).utf8), term, decimals.contains(index))
+    order = try view.select.order.enumerated().map { index, term throws(SQLError) in
+      (
+        Array(try Self.column(of: term.expression, in: view).utf8),
+        Direction(
+          isDescending: term.isDescending, hasNullsFirst: term.hasNullsFirst ?? !term.isDescending),
+        decimals.contains(index)
+      )
     }
     (self.limit, self.per, self.keepsDisplaced, self.state) = (
       limit, per.map { Array($0.utf8) }, keepsDisplaced, state
@@ -67,19 +77,18 @@ final class TopList {
     numberColumn = statement.stage?.numberColumn.map { Array($0.utf8) }
   }
 
-  private static func column(of term: ViewOutline.SortTerm, in view: ViewOutline) throws(SQLError)
+  private static func column(of term: Expression, in view: ViewSelect) throws(SQLError)
     -> String
   {
     if let index = view.result(sortedBy: term) { return view.columns[index].name }
-    let last = term.expression.upperBound - 1
-    let name = SQLText.restoringNames(in: view.tokens[last].text)
-    guard view.columns.contains(where: \.isStar), view.text.outline.scopes[0].tables.count == 1,
-      view.tokens[last].isName, view.text.outline.startOfName(last) == term.expression.lowerBound,
+    let name = SQLText.restoringNames(in: view.tokens[term.token].text)
+    guard view.columns.contains(where: \.isStar), view.select.sources.count(where: \.isNamed) == 1,
+      term.kind == .column,
       TableColumns.Metadata.named(name) == nil, !view.columns.contains(where: { $0.name == name })
     else {
       throw view.error(
         "A view can be ordered only by its result columns. Select this term with a name, and "
-          + "order by that name.", at: term.expression.lowerBound)
+          + "order by that name.", at: term.range.lowerBound)
     }
     return name
   }

@@ -12,10 +12,9 @@ final class TopRecordsView: ContinuousOperator {
   private let listed: GroupStore
   private var row = ByteBuffer()
 
-  init(_ statement: ContinuousStatement, outline: ViewOutline, state: StateFile) throws(SQLError) {
-    top = try TopList(for: statement, outline, in: state, keepsDisplaced: false)
-    select = try statement.derive(
-      outline.text.source(of: 0..<max(outline.from.upperBound, outline.condition.upperBound)))
+  init(_ statement: ContinuousStatement, view: ViewSelect, state: StateFile) throws(SQLError) {
+    top = try TopList(for: statement, view, in: state, keepsDisplaced: false)
+    select = try statement.derive(view.tree.text.source(of: view.filtering))
     encoder = RowEncoder(statement.compiled, derived: select)
     feed = SourceFeed(for: statement)
     listed = GroupStore(in: state, scope: statement.keyScope)

@@ -5,7 +5,7 @@ extension SelectScope {
   /// Whether the expression itself, and not one of its parts, reads the clock or calls `random()`.
   func readsClock(_ expression: Expression) -> Bool {
     (expression.kind == .call || expression.kind == .literal)
-      && planner.syntax.text.nondeterminism(at: expression.token, in: "") != nil
+      && planner.syntax.tree.isVolatile(expression)
   }
 
   /// Returns the calls of `now()` that the expression adds or subtracts, with their signs.

@@ -146,7 +146,7 @@ struct StageBuilder {
         text.replace(index - 2, with: InputGate.originalKey(of: tokens[index - 2].text))
         for unused in [index - 1, index] { text.replace(unused, with: "") }
       }
-      if tokens[index].syntax == "_headers", !text.outline.syntax(at: index + 1).hasPrefix("->") {
+      if tokens[index].syntax == "_headers", !text.syntax(at: index + 1).hasPrefix("->") {
         throw planner.refusal(
           "_headers as a whole, unlike _headers->>'name', in this statement", at: 0)
       }
