@@ -93,11 +93,14 @@ package final class CompiledStatement {
     }
     let rewriter = parse(isAdHoc: presence != nil && !isRepeated)
     rewriter?.rewritesOuterJoins = presence != nil
+    if let rewriter, connection.isExact {
+      connection.checks.longNumbers = rewriter.chooseLongNumbers()
+    }
     try replace(&handle, using: rewriter)
     (scalesOfSums, longAggregates) = (
       rewriter?.scalesOfSums ?? [:], rewriter?.longAggregates ?? [:]
     )
-    if let rewriter, connection.isExact { chooseLongNumbers(copied: rewriter.copiedFields) }
+    if connection.isExact { markLongNumbers() }
     if text.rejectsMistakes, let (message, offset) = rewriter?.firstMistake {
       throw text.error(message, at: schema.text.token(atRewrittenOffset: offset))
     }
@@ -105,14 +108,19 @@ package final class CompiledStatement {
 
   deinit { sqlite3_finalize(handle) }
 
-  private func chooseLongNumbers(copied: Set<String>) {
+  private func markLongNumbers() {
     for table in tables {
-      let choices = columns.fields.map(\.name).map { name -> (String, FieldScanner.LongNumbers) in
-        if declaredColumns[name, in: table.stream]?.mayBeLong == true { return (name, .decimal) }
-        let isOrdered = connection.checks.uses(ofField: name, in: table.stream).contains(.ordered)
-        return (name, isOrdered ? .ordered : copied.contains(name) ? .verbatim : .rounded)
+      var choices = table.longNumbers
+      defer { table.longNumbers = choices }
+      for name in columns.fields.map(\.name) {
+        let declared = declaredColumns[name, in: table.stream]
+        let uses = connection.checks.uses(ofField: name, in: table.stream)
+        choices[name] = (
+          declared.map { $0.mayBeLong ? .decimal : .rounded }
+            ?? connection.checks.longNumbers[name] ?? .rejected,
+          isOrdered: declared?.mayBeLong != true && uses.contains(.ordered)
+        )
       }
-      table.longNumbers = Dictionary(choices) { $1 }
     }
   }
 
@@ -183,8 +191,28 @@ package final class CompiledStatement {
     connection.callbackError = nil
   }
 
-  /// Rejects `country = "DE"` once a run has shown that no record has such a field.
-  func checkQuotedNames() throws(SQLError) {
+  /// Rejects the names that a run has shown to mean something else than they appear to.
+  func checkNames() throws(SQLError) {
+    for plan in plans {
+      for (name, slot) in zip(plan.hiddenNames, plan.scanner.pointee.slots[plan.fields.count...])
+      where !slot.types.isEmpty && columns.hidingAliases.contains(name) {
+        throw SQLError(
+          .failed,
+          "The name \(name) is ambiguous, because it is both a result column and a field of "
+            + "\(plan.stream). Qualify the field with the stream, or rename the result column.")
+      }
+    }
+    for (name, stream) in connection.checks.guessedFields {
+      guard let field = columns.fields.firstIndex(where: { $0.name == name }),
+        types(ofField: field, in: stream).isEmpty, !types(ofField: field).isEmpty
+      else { continue }
+      throw SQLError(.failed, StatementRewriter.explainGuess(of: name, in: stream))
+    }
+    try checkQuotedNames()
+  }
+
+  /// Rejects `country = "DE"` if no record has such a field.
+  private func checkQuotedNames() throws(SQLError) {
     guard !likelyStrings.isEmpty else { return }
     let fields = takeObservations(keeping: true).fields
     for index in tree.likelyStrings where fields[text.tokens[index].text]?.occurred == false {
@@ -249,11 +277,6 @@ package final class CompiledStatement {
       observations.fields[
         isShared ? FieldObservations.name(ofField: name, in: plan.stream) : name] =
         field
-      if types.contains(.roundedNumber) {
-        observations.notes.insert(
-          "The field \(name) contains numbers with more than 17 digits, which are rounded. To keep "
-            + "all digits, declare it as numeric, or write CAST(_value->'\(name)' AS numeric).")
-      }
     }
     if !plan.fields.isEmpty { observations.notes.formUnion(plan.notesAboutRecordsWithoutFields) }
     for (name, slot) in zip(plan.hiddenNames, plan.scanner.pointee.slots[plan.fields.count...])

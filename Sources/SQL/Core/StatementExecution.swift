@@ -20,6 +20,8 @@ final class StatementRun {
   private var opened: [String: Result<DeclaredTable, SQLError>] = [:]
   private var output = ByteBuffer()
   private var outputRows = 0
+  private var hasSentColumns = false
+  private var hasSentRows = false
   /// The running statement, until its early warnings have been sent.
   private var unreported: CompiledStatement?
   private var lastSendNanoseconds = Deadline.nowNanoseconds
@@ -39,7 +41,26 @@ final class StatementRun {
       Int64(now.tv_sec) * 1000 + Int64(now.tv_nsec) / 1_000_000
   }
 
+  /// A field whose numbers turn out to be long counts as a declared decimal, and the statement starts again. Only
+  /// such statements pay for long decimals.
   func run() throws(SQLError) -> FieldObservations {
+    do {
+      return try execute()
+    } catch {
+      guard !hasSentRows, let (name, stream) = connection.checks.longField,
+        var table = try? opened[stream]?.get(), !table.columns.contains(where: { $0.name == name })
+      else { throw error }
+      table.columns.append(
+        DeclaredColumn(name: name, scale: DeclaredColumn.anyScale, type: "numeric"))
+      opened[stream] = .success(table)
+      let next = try StatementRun(request, host: host, timeLimit: timeLimit)
+      (next.opened, next.hasSentColumns) = (opened, hasSentColumns)
+      next.connection.deadline = connection.deadline
+      return try next.run()
+    }
+  }
+
+  private func execute() throws(SQLError) -> FieldObservations {
     do {
       let statement = try compile()
       unreported = statement
@@ -49,7 +70,7 @@ final class StatementRun {
       }
       let encoder = RowEncoder(statement)
       if request.format == .object {
-        try host.columns(encoder.columns.map(\.name))
+        try send(columns: encoder.columns.map(\.name))
         try forEachRow(of: statement) { () throws(SQLError) in
           try encoder.writeObject(into: &output)
           output.writeASCII("\n")
@@ -59,7 +80,7 @@ final class StatementRun {
         try writeTable(of: statement, encoder: encoder)
       }
       unreported = nil
-      try statement.checkQuotedNames()
+      try statement.checkNames()
       try connection.checks.requireNoFaults()
       try send()
       encoder.noteBooleans()
@@ -126,7 +147,7 @@ final class StatementRun {
     if case let tables = opened.values.compactMap({ try? $0.get() }), tables.count == 1 {
       layout.include(members: tables[0].columns.map(\.name))
     }
-    try host.columns(layout.names)
+    try send(columns: layout.names)
     if isCSV {
       CSVLine.write(header: layout.names, escapesFormulas: request.format == .csv, into: &output)
     }
@@ -190,8 +211,14 @@ final class StatementRun {
     if output.readableBytes >= Self.sendBytes { try send() }
   }
 
+  private func send(columns: [String]) throws(SQLError) {
+    if !hasSentColumns { try host.columns(columns) }
+    hasSentColumns = true
+  }
+
   private func send() throws(SQLError) {
     guard output.readableBytes > 0 else { return }
+    hasSentRows = true
     if let warnings = unreported.take()?.takeObservations(keeping: true).warnings, !warnings.isEmpty
     {
       host.earlyWarnings(warnings)

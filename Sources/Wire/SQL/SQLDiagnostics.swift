@@ -110,8 +110,8 @@ package struct FieldObservations: Sendable, Equatable {
       }
       if field.wasText, field.isComparedWithNumber {
         return
-          "The field \(name) contains text but is compared with a number. Text is greater than "
-          + "every number. Use CAST(... AS REAL) to compare it as a number."
+          "The field \(name) contains text but is compared with a number, which it never "
+          + "equals. Use CAST(... AS numeric) to compare it as a number."
       }
       if field.wasNumber, field.isComparedWithText {
         return "The field \(name) contains numbers but is compared with text, which never equals a "

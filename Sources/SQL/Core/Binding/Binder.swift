@@ -27,6 +27,8 @@ final class Binder {
   var dependentColumns: Set<ObjectIdentifier> = []
   /// The results of subqueries that are compared without case.
   var lowercasedResults: Set<ObjectIdentifier> = []
+  /// The literals in quotes that stand beside a number in `CASE`, `coalesce` or a similar form, with its type.
+  private var quotedNumbers: [ObjectIdentifier: SQLType] = [:]
   /// The number of each `?`, if some form changes the order of expressions.
   private(set) var parameterNumbers: [Int: Int] = [:]
 
@@ -131,6 +133,14 @@ final class Binder {
   }
 
   private func bind(_ value: Expression) throws(SQLError) -> Fragment {
+    if let type = quotedNumbers[ObjectIdentifier(value)] { return try constant(value, as: type) }
+    let peers = value.name == "nullif" ? value.children : ValueKinds.alternatives(of: value)
+    if peers.count > 1, !isTicket,
+      let type = peers.lazy.map({ self.types[$0] }).first(where: { $0 == .integer || $0 == .number }
+      )
+    {
+      for peer in peers where literal(peer) != nil { quotedNumbers[ObjectIdentifier(peer)] = type }
+    }
     let bound: Fragment? =
       switch value.kind {
       case .cast: try bind(cast: value)

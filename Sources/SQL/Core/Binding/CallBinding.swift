@@ -10,6 +10,8 @@ extension Binder {
     "json_build_array": "json_array", "jsonb_build_array": "json_array",
     "jsonb_array_length": "json_array_length",
   ]
+  /// PostgreSQL has variants of these for `citext`.
+  private static let searchingFunctions = Set(words: "regexp_replace replace split_part")
   /// The aggregates whose input can be sorted, and whether their result is text.
   private static let listAggregates = [
     "string_agg": true, "group_concat": true, "array_agg": false, "json_agg": false,
@@ -82,8 +84,10 @@ extension Binder {
 
   /// Returns a value that SQLite converts to the same text as PostgreSQL.
   func asText(_ value: Expression) -> Fragment {
-    if let scale = types.column(of: value)?.scale {
-      return "decimal_text(\(value), \(String(scale == DeclaredColumn.anyScale ? 0 : scale)))"
+    if case let scale = types.scale(of: value) ?? 0,
+      scale > 0 || types.column(of: value)?.scale != nil
+    {
+      return "decimal_text(\(value), \(String(scale)))"
     }
     return switch types[value] {
     case .boolean: "CASE \(value) WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
@@ -133,6 +137,13 @@ extension Binder {
       return "text_slice(\(keyed), 2)"
     case "nullif" where arguments.count == 2 && foldCase(of: arguments):
       return "iif(\(lowercased(first)) = \(lowercased(arguments[1])), NULL, \(first))"
+    case "strpos" where arguments.count == 2 && foldCase(of: arguments):
+      return "instr(\(arguments.map(lowercased)))"
+    case _
+    where Self.searchingFunctions.contains(call.name) && foldCase(of: Array(arguments.prefix(2))):
+      throw error(
+        "The database ignores the case of this text, but \(call.name)() would not. Cast it to "
+          + "text, or use regexp_replace(x::text, pattern, replacement, 'gi').", at: call)
     case "count" where ignoresCase(first):
       return source(call.range, with: try [(first.range, folded(first))] + clauses(of: call))
     case "length" where types[first] == .paddedText,

@@ -120,9 +120,13 @@ extension Binder {
         $0.expression == nil ? columns(ofStar: $0, in: arm)?.map(\.name) ?? [] : [""]
       }
     }
+    // The fields of whole records would all be taken from the first of them.
+    let isJoinInSubquery =
+      select.sources.count > 1 && query.parent != nil && !select.isExistenceTest
+      && !tokens.contains { $0.isName && $0.text.hasPrefix("_") }
     guard
       Set(lists).count > 1 || query.hasSetOperation || select.isDistinct
-        || !select.joinColumns.isEmpty
+        || !select.joinColumns.isEmpty || isJoinInSubquery
         || select.sources.contains(where: \.keepsAllRows),
       !query.order.contains(where: { $0.expression.kind == .literal }),
       query.selects.allSatisfy({ arm in

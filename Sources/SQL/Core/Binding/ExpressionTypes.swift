@@ -229,6 +229,37 @@ final class ExpressionTypes {
     return self[value] == .integer || token.kind == .number && Int64(token.text) != nil
   }
 
+  /// The number of digits after the point with which PostgreSQL prints the value, if that is the same for all rows.
+  func scale(of value: Expression, depth: Int = 0) -> Int? {
+    let origin = names.origin(of: value)
+    if let column = column(at: origin) {
+      return SQLType(column) == .integer
+        ? 0 : column.scale == DeclaredColumn.anyScale ? nil : column.scale
+    }
+    guard depth < 8, let inner = origin.expression else { return nil }
+    func scales(_ values: [Expression]) -> [Int]? {
+      let all = values.compactMap { scale(of: $0, depth: depth + 1) }
+      return all.count == values.count ? all : nil
+    }
+    switch (inner.kind, inner.name) {
+    case (.literal, let digits) where digits.allSatisfy({ $0.isNumber || $0 == "." }):
+      return names.tokens[inner.token].kind == .number
+        ? digits.drop { $0 != "." }.dropFirst().count : nil
+    case (.infix, "+"), (.infix, "-"): return scales(inner.children)?.max()
+    case (.infix, "*"): return scales(inner.children)?.reduce(0, +)
+    case (.prefix, "-"), (.call, "abs"), (.call, "sum"): return scales(inner.children)?.first
+    case (.call, "count"): return 0
+    case (.call, "round"), (.call, "trunc"):
+      return inner.children.count == 2 ? Int(inner.children[1].name) : nil
+    case (.cast, "numeric"), (.cast, "decimal"):
+      let sizes = names.tokens[inner.typeTokens].compactMap { Int($0.text) }
+      return sizes.isEmpty ? scales(inner.children)?.first : sizes.dropFirst().first ?? 0
+    default:
+      let all = Set(scales(ValueKinds.alternatives(of: inner).filter { $0.name != "null" }) ?? [])
+      return all.count == 1 ? all.first : nil
+    }
+  }
+
   /// The names of a source's columns, if all of them are known.
   /// - Parameter allowsMore: Whether the declared columns of an input suffice if it may have others.
   func columnNames(of source: Source, allowsMore: Bool = false, depth: Int = 0) -> [String]? {

@@ -33,9 +33,7 @@ extension Binder {
       // SQLite would join the text before it computes.
       let operands: [Hole] = [left, right].map { operand in
         let computes = operand.kind == .infix && !["||", "->", "->>"].contains(operand.name)
-        return (
-          operand.range, computes && types[operand] != .boolean ? "(\(operand))" : asText(operand)
-        )
+        return (operand.range, computes ? "(\(asText(operand)))" : asText(operand))
       }
       return source(operation.range, with: operands)
     case "+", "-": return try bind(sum: operation)

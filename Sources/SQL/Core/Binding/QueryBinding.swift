@@ -36,6 +36,15 @@ extension Binder {
     where tokens[second].syntax == "intersect" && tokens[first].syntax != "intersect" {
       throw text.error("Put an INTERSECT after UNION or EXCEPT in a subquery.", at: second)
     }
+    for (first, second) in zip(query.selects, query.selects.dropFirst()) {
+      for (one, other) in zip(first.results, second.results) {
+        guard let one = one.expression, let other = other.expression else { break }
+        let columns = [one, other].compactMap(types.column(of:)).map(SQLType.init)
+        guard columns.contains(.text), columns.contains(where: \.isNumeric) else { continue }
+        throw error(
+          "This column is combined with one of another type. Cast one of them.", at: other)
+      }
+    }
   }
 
   private func limits(of query: Query) -> Fragment {

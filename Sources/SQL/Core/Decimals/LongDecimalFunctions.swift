@@ -59,6 +59,11 @@ enum LongDecimalFunctions {
     SQLFunction(cast, 1, 3) { FunctionCall.run($0, $1, $2, LongDecimalFunctions.convert) },
     SQLFunction(abs, 1) { FunctionCall.run($0, $1, $2, LongDecimalFunctions.removeSign) },
     SQLFunction(round, 2, 3) { FunctionCall.run($0, $1, $2, LongDecimalFunctions.roundNumber) },
+    SQLFunction("trunc", 2) {
+      FunctionCall.run($0, $1, $2) { call throws(SQLError) in
+        try LongDecimalFunctions.roundNumber(call, hasPlaces: true, by: .trunc)
+      }
+    },
     SQLFunction("decimal_text", 2) { FunctionCall.run($0, $1, $2, LongDecimalFunctions.spell) },
   ]
 
@@ -149,10 +154,15 @@ enum LongDecimalFunctions {
   }
 
   private static func roundNumber(_ call: FunctionCall) throws(SQLError) {
-    guard call.text(1) != nil, var digits = try digits(call),
-      let rule = DecimalDigits.Rounding(rawValue: sqlite3_value_int(call.arguments[call.count - 1]))
-    else { return }
-    let places = call.count == 3 ? sqlite3_value_int64(call.arguments[1]) : 0
+    let rule = DecimalDigits.Rounding(rawValue: sqlite3_value_int(call.arguments[call.count - 1]))
+    try roundNumber(call, hasPlaces: call.count == 3, by: rule ?? .round)
+  }
+
+  private static func roundNumber(
+    _ call: FunctionCall, hasPlaces: Bool, by rule: DecimalDigits.Rounding
+  ) throws(SQLError) {
+    guard call.text(1) != nil, var digits = try digits(call) else { return }
+    let places = hasPlaces ? sqlite3_value_int64(call.arguments[1]) : 0
     digits.round(to: Int(Int16(clamping: places)), rule)
     digits.owned.withValue(call.finish)
   }

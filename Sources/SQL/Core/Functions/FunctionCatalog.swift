@@ -17,8 +17,8 @@ enum FunctionCatalog {
       """
       abs acos acosh asin asinh atan atan2 atanh ceil ceiling char coalesce cos cosh degrees exp \
       floor format hex ifnull iif instr length likelihood likely ln lower ltrim max min mod nullif \
-      pi pow power printf quote radians replace round rtrim sign sin sinh sqrt substr substring tan \
-      tanh trim trunc typeof unicode unlikely upper
+      pi pow power printf quote radians replace round rtrim sign sin sinh sqrt substr substring \
+      tan tanh trim trunc typeof unicode unlikely upper
       """)
 
   /// The aggregates that binding replaces.

@@ -107,11 +107,12 @@ struct Sum: BitwiseCopyable {
   private var reals = CompensatedSum()
   private var integers: Int64 = 0
   private var isReal = false
-  private var hasOverflowed = false
+  /// How often `integers` has wrapped around upwards, less downwards. Later terms can undo an overflow.
+  private var carries: Int32 = 0
 
   var sum: SQLValue {
     get throws(SQLError) {
-      guard !hasOverflowed else { throw .sumOverflow }
+      guard carries == 0 || isReal else { throw .sumOverflow }
       return count == 0 ? .null : isReal ? .real(reals.decimalValue) : .integer(integers)
     }
   }
@@ -137,7 +138,7 @@ struct Sum: BitwiseCopyable {
       sign > 0
       ? integers.addingReportingOverflow(number) : integers.subtractingReportingOverflow(number)
     integers = next
-    if overflow { hasOverflowed = true }
+    if overflow { carries &+= next < 0 ? 1 : -1 }
   }
 
   @inline(always)

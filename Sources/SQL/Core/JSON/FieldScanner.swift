@@ -11,20 +11,6 @@ struct FieldScanner {
     static var null: Types { Types(rawValue: 8) }
     /// An object or an array.
     static var container: Types { Types(rawValue: 64) }
-    /// A number that was read and had more digits than a real can hold.
-    static var roundedNumber: Types { Types(rawValue: 32) }
-  }
-
-  /// How a statement reads the numbers of a field that neither an integer nor a real can hold.
-  enum LongNumbers {
-    /// A number with a fraction becomes the nearest real, and an integer becomes a blob.
-    case rounded
-    /// The field is a declared decimal. See `DecimalDigits`.
-    case decimal
-    /// The statement only copies the field.
-    case verbatim
-    /// Like `rounded`, but the statement orders the field, so a blob is an error.
-    case ordered
   }
 
   struct Slot {
@@ -35,6 +21,8 @@ struct FieldScanner {
     /// Whether the statement read text from the field, instead of only scanning a record that has some.
     var hasReadText = false
     var longNumbers = LongNumbers.rounded
+    /// Whether the statement orders the field, so that an integer beyond 64 bits is an error.
+    var isOrdered = false
     /// The union of `TimeText.spelling` over the sampled records.
     var timeSpellings: UInt64 = 0
   }

@@ -27,6 +27,7 @@ extension StatementRewriter {
     let (first, second) = (left.withoutParentheses, right.withoutParentheses)
     if first.kind == .row, second.kind == .row {
       for (one, other) in zip(first.children, second.children) {
+        if comparison.isEquality { rejectAmbiguity(of: one, [other], in: comparison) }
         compare(one, with: [other], isOrdered: comparison.isInequality)
       }
     }
@@ -236,7 +237,9 @@ extension StatementRewriter {
     } else if kinds[operand] != .text, let source = names.source(of: inner),
       names.stream(of: source) != nil,
       instant.contains(where: { $0.kind == .column && names.source(of: $0) !== source }),
-      !(isOrdered && kinds[instant] != .instant && hasJoinKey(source))
+      !(isOrdered && kinds[instant] != .instant && hasJoinKey(source)),
+      // The indexes of a state serve only equalities.
+      isAdHoc || !isOrdered || !connection.isExact
     {
       // A call would keep the join from using an index on the field.
       expect(.milliseconds, of: names.origin(of: inner))

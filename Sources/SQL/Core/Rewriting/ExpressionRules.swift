@@ -41,7 +41,7 @@ extension StatementRewriter {
         noteMistake(Self.orNote, at: operation)
       }
       guard [left, right].allSatisfy({ kinds[$0] == .unknown || isJSONLiteral($0) }) else { break }
-      for operand in [left, right] { expect(.joined, of: names.origin(of: operand)) }
+      wrap(right, as: .joined)
     case "and", "or":
       guard kinds[left] == .plainText || kinds[right] == .plainText else { break }
       noteMistake(
@@ -147,6 +147,9 @@ extension StatementRewriter {
       let probe = checks.addProbe(label: label(lookup))
     else { return nil }
     probe.lookup = isCall ? .extract : lookup.name == "->" ? .json : .value
+    if connection.isExact {
+      probe.longNumbers = longNumbersKey(of: lookup).flatMap { checks.longNumbers[$0] } ?? .rejected
+    }
     probes[ObjectIdentifier(lookup)] = probe
     if isCall {
       edits.replace(lookup.token, with: RewriteFunctions.lookup)

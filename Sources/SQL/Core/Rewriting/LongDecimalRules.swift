@@ -120,7 +120,7 @@ extension StatementRewriter {
   }
 
   /// Whether the value is known to be a `ShortDecimal`.
-  private func isShort(_ value: Expression) -> Bool {
+  func isShort(_ value: Expression) -> Bool {
     if [.group, .prefix].contains(value.kind) { return isShort(value.children[0]) }
     if value.kind == .literal { return Double(value.name).flatMap(ShortDecimal.init) != nil }
     let column = declaredColumns.column(at: names.origin(of: value), names)
@@ -142,7 +142,8 @@ extension StatementRewriter {
   private func keepsCast(_ cast: Expression) -> Bool {
     let form = decimalForms[ObjectIdentifier(cast)]
     return isDecimalCast(cast) && [.nearest, .comparable, .numeric].contains(form)
-      && !mayBeLong(cast.children[0]) && (form != .comparable || !isLongConstant(cast))
+      && !mayBeLong(cast.children[0])
+      && (form != .comparable || isConstant(cast) && !isLongConstant(cast))
   }
 
   private func isDecimalCast(_ cast: Expression) -> Bool {

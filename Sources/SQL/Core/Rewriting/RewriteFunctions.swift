@@ -12,6 +12,8 @@ enum TermRole: Int32 {
   case integer
   /// A time that is compared with `unixepoch()`.
   case seconds
+  /// An operand of `||`, if both could be JSON.
+  case joined
 }
 
 enum RewriteFunctions {
@@ -140,6 +142,10 @@ enum RewriteFunctions {
             + "try_cast to ignore the values that are not numbers."
           : "\(label) is a number or a boolean, but is compared with text. Remove the quotes, or "
             + "convert one side with CAST or ms().")
+    } else if type == SQLITE_BLOB, other < SQLITE_BLOB, call[0].isContainer {
+      try call.reject(
+        "\(call.text(2)?.string ?? "") is an object or an array, which cannot be ordered against "
+          + "text or a number. Use ->> to compare a part.")
     }
     call.finishWithFirstArgument()
   }
@@ -163,6 +169,9 @@ enum RewriteFunctions {
   /// The second argument is the `TermRole`.
   private static func convertTerm(_ call: FunctionCall) throws(SQLError) {
     switch (call[0], TermRole(rawValue: sqlite3_value_int(call.arguments[1]))) {
+    case (let value, .joined) where value.isContainer:
+      try call.reject("The operator || joins only text. To merge objects, use json_patch().")
+    case (_, .joined): break
     case (.text(let text), let role):
       if role == .milliseconds || role == .seconds, let time = TimeText(text)?.milliseconds {
         return call.finish(role == .seconds ? .real(Double(time) / 1000) : .integer(time))
@@ -265,7 +274,7 @@ enum RewriteFunctions {
       case .integer, .real: .number
       case .boolean: .boolean
       case .text: .text
-      case .json(let bytes), .blob(let bytes): JSONMembers(bytes) == nil ? .null : .container
+      case let other: other.isContainer ? .container : .null
       }
     call.probe(1).types.formUnion(types)
     call.finishWithFirstArgument()
@@ -290,7 +299,13 @@ enum RewriteFunctions {
       probe.types.formUnion(FieldScanner.type(startingWith: found[0]))
       guard probe.lookup != .document else { return }
       guard probe.lookup != .json else { return call.finish(.json(found)) }
-      SQLValue.decoding(json: found, call.finish)
+      let isRead = SQLValue.decoding(json: found) {
+        probe.longNumbers.read($0, from: found).map(call.finish) != nil
+      }
+      guard !isRead else { return }
+      try call.connection.reject(
+        "\(probe.subject) has a number with more digits than 64 bits hold. "
+          + LongNumbers.advice(about: probe.label))
     }
   }
 
@@ -310,6 +325,16 @@ enum RewriteFunctions {
     func integer(_ index: Int) -> Int64 { sqlite3_value_int64(call.arguments[index]) }
     guard case .newest(let rows) = call.connection.hints[Int(integer(0))] else { return }
     rows.add((integer(1), integer(2)), count: integer(3))
+  }
+}
+
+extension SQLValue {
+  /// Whether the value is a JSON object or array.
+  fileprivate var isContainer: Bool {
+    switch self {
+    case .json(let bytes), .blob(let bytes): JSONMembers(bytes) != nil
+    default: false
+    }
   }
 }
 

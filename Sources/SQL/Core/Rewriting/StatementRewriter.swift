@@ -129,6 +129,7 @@ package final class StatementRewriter {
       storeElements(joinedIn: select)
       avoidDefects(in: select)
     }
+    checkGuessedFields()
     for query in tree.queries
     where materialized.contains(ObjectIdentifier(query)) && query.limits.isEmpty {
       edits.append("LIMIT -1 OFFSET 0", after: query.range.upperBound)
@@ -230,6 +231,22 @@ package final class StatementRewriter {
       TableColumns.Metadata.named(name) == nil, let stream = names.stream(of: source)
     else { return }
     checks.streamsOfField[name, default: []].insert(stream)
+  }
+
+  static func explainGuess(of name: String, in stream: String) -> String {
+    "A subquery selects * from several streams, so \(name) could only refer to the first, "
+      + "\(stream). Name the field in the subquery, as in SELECT o.*, u.\(name)."
+  }
+
+  /// An ad-hoc statement fails only if its records show that the field is another stream's.
+  private func checkGuessedFields() {
+    for (name, stream) in names.guessedFields where declaredColumns[name, in: stream] == nil {
+      if isAdHoc {
+        checks.guessedFields[name] = stream
+      } else if let column = tree.columns.first(where: { $0.name == name.asciiLowercased }) {
+        noteMistake(Self.explainGuess(of: name, in: stream), at: column)
+      }
+    }
   }
 
   /// A column without an alias is named after its text, by which an outer query can refer to it.

@@ -45,7 +45,8 @@ extension StatementRewriter {
     else { return }
     let value = edits.render(subject.range)
     let number = RewriteFunctions.spelledNumber
-    if comparison.isEquality, others[0].kind == .literal, kinds[others[0]] == .number,
+    if comparison.isEquality, comparison.children[0].kind != .row, others[0].kind == .literal,
+      kinds[others[0]] == .number,
       value.utf8.count < 4096
     {
       // This reads the field only once in a record that does not match.

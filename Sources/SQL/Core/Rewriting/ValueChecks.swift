@@ -7,8 +7,6 @@ final class ValueProbe {
     /// Compared with a value of that kind.
     case text, number, milliseconds, key
     case ordered
-    /// An operand of `||`.
-    case joined
     /// The order of a window whose frame is a `RANGE` of distances.
     case ranged
   }
@@ -34,6 +32,7 @@ final class ValueProbe {
   /// The number of documents that were searched for the path.
   var lookups = 0
   var similarName: String?
+  var longNumbers = LongNumbers.rounded
 
   fileprivate init(index: Int, label: String, stream: String?) {
     self.index = index
@@ -69,8 +68,8 @@ final class ValueProbe {
     let problems: [(Bool, String)] = [
       (
         isText && uses.contains(.number) && stream == nil,
-        "text but is compared with a number. Text is greater than every number. Use "
-          + "CAST(... AS REAL) to compare it as a number, or ms() if it is a date."
+        "text but is compared with a number, which it never equals. Use "
+          + "CAST(... AS numeric) to compare it as a number, or ms() if it is a date."
       ),
       (
         isNumber && uses.contains(.text) && stream == nil,
@@ -85,10 +84,6 @@ final class ValueProbe {
         isContainer && !uses.isDisjoint(with: [.text, .number]),
         "objects or arrays, which never equal text or a number. Use ->> to compare a part, or "
           + "array_contains()."
-      ),
-      (
-        isContainer && uses.contains(.joined),
-        "objects or arrays, which || joins as text. To merge objects, use json_patch()."
       ),
     ]
     return problems.filter(\.0).map(\.1)
@@ -113,6 +108,12 @@ final class ValueChecks {
   var streamsOfField: [String: Set<String>] = [:]
   /// Returns the types that a field has had so far in a stream.
   var typesOfField: (_ name: String, _ stream: String) -> FieldScanner.Types = { _, _ in [] }
+  /// See `StatementRewriter.chooseLongNumbers`.
+  var longNumbers: [String: LongNumbers] = [:]
+  /// The field whose long number has failed the statement.
+  var longField: (name: String, stream: String)?
+  /// See `NameResolver.guessedFields`.
+  var guessedFields: [String: String] = [:]
   private var fieldProbes: [[String]: ValueProbe] = [:]
 
   func addProbe(label: String, stream: String? = nil) -> ValueProbe? {

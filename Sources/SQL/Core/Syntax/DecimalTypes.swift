@@ -91,13 +91,14 @@ package final class DecimalTypes {
       return NumberType(scale: common(children).scale, isDeclared: common(children).isDeclared)
     case (.call, "decimal_sum"), (.call, LongDecimalFunctions.fromKey):
       return NumberType(scale: 0, isDeclared: true, mayBeLong: true)
-    case (.call, "ceil"), (.call, "ceiling"), (.call, "floor"), (.call, "trunc"):
+    case (.call, "ceil"), (.call, "ceiling"), (.call, "floor"),
+      (.call, "trunc") where children.count == 1:
       let isLong = isExact && common(children).mayBeLong
       return NumberType(scale: 0, isDeclared: isLong, mayBeLong: isLong)
     case (.infix, "/"): return floating(expression)
     case (.call, DecimalFunctions.fromUnits):
       return NumberType(scale: Int(children[1].name), isDeclared: true)
-    case (.call, "round"):
+    case (.call, "round"), (.call, "trunc"):
       let places = children.count == 1 ? 0 : Int(children[1].name) ?? 0
       return NumberType(
         scale: min(max(places, 0), Self.scaleMax), isDeclared: self[children[0]].isDeclared,

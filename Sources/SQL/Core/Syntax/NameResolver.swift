@@ -26,6 +26,8 @@ package final class NameResolver {
   let tokens: [SQLToken]
   /// Whether a stream has a column with this lowercase internal name.
   private let hasColumn: (_ stream: String, _ name: String) -> Bool
+  /// The fields that were taken from the first of several streams that a subquery's `*` covers, with that stream.
+  private(set) var guessedFields: [String: String] = [:]
   private var origins: [Key: Origin?] = [:]
   private var aliases: [ObjectIdentifier: [String: Expression]] = [:]
   private var depth = 0
@@ -152,6 +154,7 @@ package final class NameResolver {
       guard let value = result.expression else {
         for inner in sources(ofStar: result, in: select) {
           guard let found = origin(ofColumn: name, in: inner) else { continue }
+          noteGuess(found, from: inner)
           if query.selects.count == 1 { return found }
           // Each stream's metadata has the same meaning.
           if case .column(_, "_time") = found { return found }
@@ -165,6 +168,17 @@ package final class NameResolver {
       return query.selects.count == 1 ? origin(of: value) : origin(ofResult: index, of: query)
     }
     return nil
+  }
+
+  private func noteGuess(_ found: Origin, from first: Source) {
+    guard case .column(let source, let name) = found, TableColumns.Metadata.named(name) == nil,
+      case let stars = first.select.results.filter({ $0.expression == nil }),
+      stars.flatMap({ sources(ofStar: $0, in: first.select) }).contains(where: {
+        $0 !== first && !first.select.joinColumns.contains(name.asciiLowercased)
+          && origin(ofColumn: name, in: $0) != nil && !$0.isFunction
+      })
+    else { return }
+    guessedFields[name] = stream(of: source)
   }
 
   private func binding(of column: Expression) -> (source: Source?, alias: Expression?) {

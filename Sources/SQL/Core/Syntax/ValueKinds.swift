@@ -38,9 +38,9 @@ package final class ValueKinds {
       """
       abs array_contains avg bucket_wait cast_boolean cast_whole ceil ceiling count cume_dist \
       date_part dense_rank enum_position exp floor instr interval_part money_amount percentile_at \
-      json_array_length julianday length ln log log10 log2 median mod ntile percent_rank percentile \
-      pow power random rank round row_number sign sqrt stddev stddev_pop stddev_samp sum total trunc \
-      unicode unixepoch var_pop var_samp variance
+      json_array_length julianday length ln log log10 log2 median mod ntile percent_rank \
+      percentile pow power random rank round row_number sign sqrt stddev stddev_pop stddev_samp \
+      sum total trunc unicode unixepoch var_pop var_samp variance
       """)
   private static let textFunctions = Set(
     words:

@@ -52,6 +52,8 @@ package struct TableColumns {
   /// The names that refer to a result column or to `json_each`, where the user could also have meant a field. Records
   /// are searched for them, so that a warning can point out the conflict.
   var hiddenNames: [String] = []
+  /// Those of `hiddenNames` that refer to a result column, where PostgreSQL would choose the field.
+  var hidingAliases: Set<String> = []
   /// The metadata that a statement reads through a subquery's `*`. The rest is hidden, so that it does not affect
   /// `SELECT DISTINCT *`.
   var visibleMetadata: Set<Metadata> = []

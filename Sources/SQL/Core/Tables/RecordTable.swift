@@ -10,7 +10,9 @@ final class RecordTable {
   private var columns = TableColumns()
   private let source: any TableSource
   /// By the name of a field. The default is `rounded`.
-  var longNumbers: [String: FieldScanner.LongNumbers] = [:] { didSet { plans.forEach(markSlots) } }
+  var longNumbers: [String: (LongNumbers, isOrdered: Bool)] = [:] {
+    didSet { plans.forEach(markSlots) }
+  }
   private unowned let connection: SQLConnection
 
   init(stream: String, internalName: String, source: any TableSource, connection: SQLConnection) {
@@ -35,15 +37,17 @@ final class RecordTable {
   private func markSlots(of plan: ScanPlan) {
     let slots = plan.scanner.pointee.slots
     for index in slots.indices where !longNumbers.isEmpty {
-      slots[index].longNumbers = longNumbers[slots[index].name.string] ?? .rounded
+      (slots[index].longNumbers, slots[index].isOrdered) =
+        longNumbers[slots[index].name.string] ?? (.rounded, false)
     }
   }
 
-  private func rejectOrdering(field: Int) -> Int32 {
-    let message =
-      "The field \(columns.fields[field].name) contains numbers beyond 64 bits, which cannot be "
-      + "ordered. Use CAST(... AS numeric), or declare the field as numeric."
-    return connection.isRetracting ? SQLITE_OK : connection.fail(SQLError(.failed, message))
+  private func rejectLongNumber(in field: Int) -> Int32 {
+    guard !connection.isRetracting else { return SQLITE_OK }
+    let name = columns.fields[field].name
+    connection.checks.longField = (name, stream)
+    let message = "The field \(name) has a number with more digits than 64 bits hold. "
+    return connection.fail(SQLError(.failed, message + LongNumbers.advice(about: name)))
   }
 
   private static func of(_ table: UnsafeMutablePointer<sqlite3_vtab>?) -> RecordTable {
@@ -118,8 +122,8 @@ final class RecordTable {
     module.xColumn = { cursor, context, column in
       let status = RecordCursor.at(cursor).pointee.setResult(of: context, column: Int(column))
       guard status == SQLITE_MISMATCH else { return status }
-      return RecordTable.of(cursor?.pointee.pVtab).rejectOrdering(
-        field: Int(column) - TableColumns.firstField)
+      return RecordTable.of(cursor?.pointee.pVtab).rejectLongNumber(
+        in: Int(column) - TableColumns.firstField)
     }
   }
 }
@@ -170,7 +174,7 @@ private struct RecordCursor {
     if let next = try supply?.nextRows() { rows = next }
   }
 
-  /// Returns `SQLITE_MISMATCH` for a number that cannot be ordered.
+  /// Returns `SQLITE_MISMATCH` for a number that `LongNumbers` rejects.
   @inline(always)
   mutating func setResult(of context: OpaquePointer?, column: Int) -> Int32 {
     guard let start = rows.baseAddress, index < rows.count, let scanner else { return SQLITE_OK }
@@ -193,12 +197,11 @@ private struct RecordCursor {
     var status = SQLITE_OK
     SQLValue.decoding(json: json, mayBeLong: longNumbers == .decimal) { value in
       switch value {
-      case .json where longNumbers == .ordered && json[0] <= UInt8(ascii: "9"):
+      case .json where json[0] <= UInt8(ascii: "9") && scanner.pointee.slots[slot].isOrdered:
         status = SQLITE_MISMATCH
-      case .real
-      where json.count > 18 && JSONNumber.significantDigits(of: json) > 17:
-        if longNumbers == .verbatim { return SQLValue.json(json).setResult(of: context) }
-        scanner.pointee.slots[slot].types.insert(.roundedNumber)
+      case .real:
+        if let number = longNumbers.read(value, from: json) { return number.setResult(of: context) }
+        status = SQLITE_MISMATCH
       case .text: scanner.pointee.slots[slot].hasReadText = true
       default: break
       }

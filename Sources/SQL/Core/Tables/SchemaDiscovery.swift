@@ -144,6 +144,7 @@ struct SchemaDiscovery {
         guard aliased.contains(where: \.isAggregate), !aliased.contains(where: { $0.window != nil })
         else {
           columns.hiddenNames.append(name)
+          columns.hidingAliases.insert(name)
           continue
         }
         // The result of an aggregate does not exist yet in these clauses.

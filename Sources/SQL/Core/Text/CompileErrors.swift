@@ -56,8 +56,9 @@ extension SchemaDiscovery {
     let (name, first) = (joined(start..<end), tokens[start].text)
     let qualifiers = tree.sources.compactMap(\.qualifier).map { tokens[$0].text.asciiLowercased }
     if column.isQualified, !qualifiers.contains(first.asciiLowercased) {
+      let path = joined(start + 1..<end)
       return text.error(
-        "Unknown column \(name). For a nested field, write \(first)->>'$\(joined(start + 1..<end))'. "
+        "Unknown column \(name). For a nested field, write \(first)->>'$\(path)'. "
           + "For a field with a dot in its name, write \(name.sqlQuoted).", at: start)
     }
     if column.range.count > 3 {

@@ -60,7 +60,7 @@ enum TimeFunctions {
       let (start, overflow) = time.subtractingReportingOverflow(
         remainder < 0 ? remainder + size : remainder)
       if !overflow { call.finish(.integer(start)) }
-    } else if let start = start(of: size, containing: time, in: zone, call) {
+    } else if let start = try start(of: size, containing: time, in: zone, call) {
       call.finish(.integer(start))
     }
   }
@@ -73,7 +73,7 @@ enum TimeFunctions {
           + "'month', 'quarter' or 'year'.")
     }
     guard let zone = try zone(of: call, at: 2), let time = try time(of: call, at: 1, in: zone),
-      let start = start(of: unit, containing: time, in: zone, call)
+      let start = try start(of: unit, containing: time, in: zone, call)
     else { return }
     noteSeconds(call[1], in: "date_trunc", call)
     try finish(call, text: start, in: zone)
@@ -88,34 +88,35 @@ enum TimeFunctions {
     // A bucket that has a change of the clocks is an hour longer.
     let longest = unit.millisecondsMax + (unit.millisecondsMax < 3_600_000 ? 0 : 3_600_000)
     let earliest = now + min(max(distance - 2 * longest, 0), printableTimes.upperBound)
-    guard let first = start(of: unit, containing: earliest, in: zone, call) else { return }
-    let later = [unit.millisecondsMax, longest, 2 * longest].compactMap {
-      start(of: unit, containing: first + $0, in: zone, call)
-    }
+    guard earliest < printableTimes.upperBound - 2 * longest,
+      let first = try start(of: unit, containing: earliest, in: zone, call)
+    else { return }
+    let later = try [unit.millisecondsMax, longest, 2 * longest].map { step throws(SQLError) in
+      try start(of: unit, containing: first + step, in: zone, call)
+    }.compactMap { $0 }
     if let next = later.first(where: { $0 > earliest }) { call.finish(.integer(next - now)) }
   }
 
   private static func start(
     of unit: CalendarUnit, containing time: Int64, in zone: TimeZone, _ call: FunctionCall
-  ) -> Int64? {
+  ) throws(SQLError) -> Int64? {
     if case .milliseconds(let size) = unit, size > printableTimes.upperBound { return nil }
-    return isPrintable(time, call) ? unit.start(containing: time, in: zone) : nil
+    return try isPrintable(time, call) ? unit.start(containing: time, in: zone) : nil
   }
 
   private static func finish(_ call: FunctionCall, text time: Int64, in zone: TimeZone)
     throws(SQLError)
   {
-    guard isPrintable(time, call) else { return }
+    guard try isPrintable(time, call) else { return }
     var moment = Moment(milliseconds: time)
     moment.move(to: zone)
     call.finish(.text(try call.build { moment.writeWithOffset(into: &$0) }))
   }
 
-  private static func isPrintable(_ time: Int64, _ call: FunctionCall) -> Bool {
+  private static func isPrintable(_ time: Int64, _ call: FunctionCall) throws(SQLError) -> Bool {
     if printableTimes.contains(time) { return true }
-    call.warn(
-      "iso(), tumble() or date_trunc() returned NULL for a time outside the years 0000 to 9999. "
-        + "Times are in milliseconds.")
+    try call.connection.reject(
+      "A time is outside the years 0000 to 9999. Times are in milliseconds.", value: .integer(time))
     return false
   }
 
