@@ -22,6 +22,13 @@ import Wire
       #"{"n":1e999}"#, #"{"n":0.1}"#, #"{"n":2.0}"#, #"{"n":1,"n":[1, 2.50]}"#,
     ],
     "decimals": [#"{"n":0.1234567890123456789,"m":1.5000000000000000000,"type":"t"}"#],
+    "long": [
+      #"{"n":1.0000000000000000001,"gps":-122.419415499999999497,"#
+        + #""deep":{"n":1.0000000000000000001}}"#,
+      #"{"n":1.0000000000000000002,"big":18446744073709551617}"#,
+      #"{"n":1,"big":18446744073709551616}"#,
+    ],
+    "sums": [#"{"n":9223372036854775807}"#, #"{"n":5}"#, #"{"n":-10}"#],
     "scalars": ["5", "\"text\"", "null", "[1]"], "empty": [],
   ])
 
@@ -33,6 +40,15 @@ import Wire
     ("SELECT paid FROM orders", "[true] [false] [null]"),
     ("SELECT paid, paid + 0 FROM orders ORDER BY total", "[null,null] [true,1] [false,0]"),
     ("SELECT id FROM orders WHERE paid = true OR paid IS false", "[1] [2]"),
+    ("SELECT sum(n) FROM sums", "[9223372036854775802]"),
+    ("SELECT n + m FROM decimals", "[1.6234567890123456789]"),
+    ("SELECT sum(n), count(DISTINCT n) FROM long", "[3.0000000000000000003,3]"),
+    ("SELECT count(*) FROM long WHERE n > 1", "[2]"),
+    ("SELECT count(*) FROM long WHERE CAST(n AS numeric) > 1", "[2]"),
+    ("SELECT n FROM long ORDER BY n DESC LIMIT 1", "[1.0000000000000000002]"),
+    ("SELECT max(big) FROM long", "[18446744073709551617]"),
+    ("SELECT deep->>'n', gps * 2 FROM long LIMIT 1", "[1.0000000000000000001,-244.838831]"),
+    ("SELECT CAST(deep->>'n' AS numeric) + 1 FROM long LIMIT 1", "[2.0000000000000000001]"),
     ("SELECT oid, rowid FROM orders WHERE id = 3", "[7,null]"),
     (
       "SELECT customer->>'$.address.city', customer->'address' FROM orders WHERE id = 2",
@@ -240,13 +256,16 @@ import Wire
     ("SELECT USERID FROM cases", "Did you mean userId?"),
     ("SELECT o.name FROM orders o JOIN users u ON u.id = o.user", "name does not occur"),
     ("SELECT id FROM orders WHERE items = 'x'", "objects or arrays"),
-    ("SELECT n + m FROM decimals", "n contains numbers with more than 17 digits"),
-    ("SELECT id * 2 AS total FROM orders WHERE total > 2", "has a field total"),
     ("SELECT m, type FROM decimals, json_each('[1]')", "has a field type"),
   ])
   func warns(statement: String, warning: String) throws {
     _ = try host.query(statement)
     #expect(host.warnings.count == 1 && host.warnings[0].contains(warning), "\(host.warnings)")
+  }
+
+  @Test func rejectsAnAliasThatHidesAField() throws {
+    let error = try #require(host.error("SELECT id * 2 AS total FROM orders WHERE total > 2"))
+    #expect(error.message.contains("both a result column and a field"))
   }
 
   @Test(arguments: [
@@ -263,7 +282,8 @@ import Wire
     ("(id * 1000)::numeric(4, 1) > 0", "too large"),
     ("id = (SELECT id FROM orders)", "several rows"),
     ("user IN (SELECT id FROM orders)", "compared with numbers in id"),
-    ("EXISTS (SELECT 1 FROM numbers WHERE _offset < 6 AND n < -1e99)", "beyond 64 bits"),
+    ("iso(id * 1e15) IS NULL", "9999"),
+    ("EXISTS (SELECT 1 FROM long WHERE deep->>'n' + 1 > 0)", "CAST(deep->>'n' AS numeric)"),
   ])
   func rejectsAConditionThatWouldMislead(condition: String, message: String) throws {
     let error = try #require(host.error("SELECT id FROM orders WHERE \(condition)"))

@@ -55,7 +55,7 @@ final class StatementRun {
       opened[stream] = .success(table)
       let next = try StatementRun(request, host: host, timeLimit: timeLimit)
       (next.opened, next.hasSentColumns) = (opened, hasSentColumns)
-      next.connection.deadline = connection.deadline
+      (next.connection.deadline, next.source.scanCount) = (connection.deadline, source.scanCount)
       return try next.run()
     }
   }

@@ -90,8 +90,8 @@ def integer(sql):
 
 def is_type_error(message):
     """Unlike SQLite, the server refuses to order text and numbers, and rejects a few other mistakes."""
-    return bool(re.search("is compared with|comparison with NULL|A chain such as|Integer overflow. For|beyond 64 bits|"
-                          "but _key is text|spell times differently", message))
+    return bool(re.search("is compared with|comparison with NULL|A chain such as|Integer overflow. For|than 64 bits|"
+                          "cannot be ordered against|but _key is text|spell times differently", message))
 
 
 class Generator:

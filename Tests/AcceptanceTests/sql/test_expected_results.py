@@ -86,18 +86,21 @@ def test_a_mistake_is_an_error(server, people):
 
 def test_habits_from_other_dialects_cause_a_warning(server, people):
     for sql, warning in [
-        ("SELECT tags || items FROM P", "json_patch"),
-        ("SELECT 1 FROM P WHERE (ref, id) IN (VALUES (1, 1))", "ref contains text"),
         ("SELECT array_contains(items, 'a', 'sk') FROM P", "'sk'"),
         ("SELECT name->>'givne' FROM P", "Did you mean given?"),
         ("SELECT value->>'sk' FROM P, json_each(items)", "'sk'"),
         ("SELECT 1 FROM P, json_each(_value, '$.tagz')", "Did you mean tags?"),
         ("SELECT json_type(name, '$.givne') FROM P", "Did you mean given?"),
-        ("SELECT 1 FROM P WHERE CAST(id AS TEXT) = oid", "oid contains numbers"),
-        ("SELECT name || '{}' FROM P", "json_patch"),
     ]:
         assert warning in " ".join(run(server, people(sql))["warnings"]), sql
     for sql, message in [
+        ("SELECT tags || items FROM P", "json_patch"),
+        ("SELECT name || '{}' FROM P", "json_patch"),
+        ("SELECT 1 FROM P WHERE tags > 5", "is an object or an array"),
+        ("SELECT 1 FROM P WHERE (ref, id) IN (VALUES (1, 1))", "ref is text"),
+        ("SELECT 1 FROM P WHERE (ref, id) = (1, 1)", "ref is text"),
+        ("SELECT 1 FROM P WHERE CAST(id AS TEXT) = oid", "compared with"),
+        ("SELECT 1 FROM P a JOIN P b ON CAST(a.id AS TEXT) = b.id", "cast to text"),
         ("SELECT 1 FROM P a JOIN P b ON a.ref = b.id", "ref contains text"),
         ("WITH c AS (SELECT _value->>'ref' AS r FROM P) SELECT 1 FROM c, P WHERE r = id", "contains text"),
         ("SELECT count(*) OVER (ORDER BY ref RANGE 7 PRECEDING) FROM P", "RANGE"),

@@ -54,10 +54,16 @@ def test_an_array_parameter_is_not_silently_compared_as_one_value(run):
     assert "is an array" in run("SELECT id FROM EVENTS WHERE _key = ?", params=[[97, 98]])["warnings"][0]
 
 
-def test_a_subquery_that_selects_all_fields_of_several_streams_causes_a_warning(run):
-    for subquery in ["SELECT a.*, b.* FROM EVENTS a, EVENTS b", "SELECT * FROM c, EVENTS"]:
-        result = run(f"WITH c AS (SELECT * FROM EVENTS) SELECT id FROM ({subquery})")
-        assert "several streams" in result["warnings"][0], (subquery, result)
+def test_a_field_that_a_star_over_several_streams_would_lose_is_an_error(run, server, name, stream):
+    server.create(f"{name}.users")
+    server.append(f"{name}.users", {"user": 1, "nick": "ann"})
+    for columns in ["e.*, u.*", "*"]:
+        joined = f'(SELECT {columns} FROM EVENTS e JOIN "{name}.users" u ON u.user = e.id)'
+        result = run(f"SELECT id FROM {joined}")
+        assert (result["rows"], result["warnings"]) == ([[1]], []), result
+        assert "several streams" in run(f"SELECT nick FROM {joined}")["detail"]
+        view = {"sql": f"SELECT nick FROM {joined}".replace("EVENTS", f'"{stream}"'), "refresh": "1s"}
+        assert "several streams" in server.request("PUT", f"/v1/views/{name}.view", view).json["detail"]
 
 
 def test_a_form_that_sqlite_would_misread_or_does_not_know_gets_advice(run):

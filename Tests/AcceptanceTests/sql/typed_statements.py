@@ -69,7 +69,8 @@ DECLARED = ["enum", "interval", "time", "money", "char", "caseless"]
 FORMS = {
     "int": [
         "({int} + {int})", "({int} - {int})", "({int} * {int_literal})", "({int} / nullif({int}, 0))",
-        "({int} % nullif({int}, 0))", "abs({int})", "{decimal}::int", "CAST({decimal} AS bigint)", "{bool}::int",
+        "({int} % nullif({int}, 0))", "abs({int})", "strpos({caseless_column}, {caseless_literal})",
+        "coalesce({int_column}, {quoted_literal})", "{decimal}::int", "CAST({decimal} AS bigint)", "{bool}::int",
         "length({text})", "position({text} IN {text})", "({date} - {date})", "{int}::text::int",
         "extract({part_literal} FROM {date})::int", "date_part('hour', {instant})::int",
         "extract({part_literal} FROM {instant})::int"],
@@ -77,11 +78,12 @@ FORMS = {
         "({decimal} + {decimal})", "({decimal} - {int})", "({decimal} * {int_literal})",
         "({decimal_column} * {decimal_column})", "round({decimal}, 1)", "round({decimal})", "abs({decimal})",
         "floor({decimal})", "ceil({decimal})", "{decimal}::numeric(12, 1)", "{int}::numeric",
-        "mod({decimal}, 0.7)"],
+        "mod({decimal}, 0.7)", "trunc({decimal}, 1)", "nullif({decimal_column}, '1.5')",
+        "CASE WHEN {bool} THEN {decimal_column} ELSE '2.50' END"],
     "long": [
         "({long_column} + {long})", "({long} - {decimal_column})", "({long_column} * 1e2)",
         "(-{long_column})", "({long_column} * {decimal_column})", "round({long_column}, 17)", "round({long_column})",
-        "abs({long_column})", "floor({long_column})", "ceil({long_column})",
+        "trunc({long_column}, 17)", "abs({long_column})", "floor({long_column})", "ceil({long_column})",
         "({long_column} + ({long_literal} - 1))", "{long_column}::numeric(30, 4)", "{long_column}::text::numeric"],
     "double": ["({double} + {double})", "({double} * {int_literal})", "({int_column} ^ 2)", "{int}::float8"],
     "text": [
@@ -90,7 +92,8 @@ FORMS = {
         "left({text}, {int_literal})", "right({text}, {int_literal})",
         "substring({text} FROM {int_literal} FOR {count_literal})", "substring({text} FROM {int_literal})",
         "trim({text})", "trim(LEADING 'aA' FROM {text})", "replace({text}, 'a', 'xy')", "split_part({text}, 'a', 2)",
-        "{text}::varchar(2)"],
+        "{text}::varchar(2)", "({decimal_column} + {int_literal})::text", "round({decimal}, 2)::text",
+        "('$' || {decimal_column} * {decimal_literal})"],
     "instant": [
         "({instant} + interval {step_literal})", "({instant} - interval {step_literal})",
         "date_trunc({unit_literal}, {instant})", "({local_column} AT TIME ZONE {zone_literal})", "{date}::timestamptz"],

@@ -23,9 +23,9 @@ enum FunctionCatalog {
 
   /// The aggregates that binding replaces.
   static let unboundAggregates = Set(
-    words:
-      "array_agg bool_and bool_or every json_agg jsonb_agg percentile_cont percentile_disc string_agg"
-  )
+    words: """
+      array_agg bool_and bool_or every json_agg jsonb_agg percentile_cont percentile_disc string_agg
+      """)
 
   /// The aggregate and window functions, except `min` and `max`, which are also scalar functions.
   static let aggregates = Set(

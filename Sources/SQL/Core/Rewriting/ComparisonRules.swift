@@ -33,7 +33,7 @@ extension StatementRewriter {
     }
     let isReversed = isConstant(left) && !isConstant(right)
     if !comparison.isInequality {
-      let isSwapped = isReversed || first.kind == .column && first.name == "_key"
+      let isSwapped = isReversed || kinds[left] != .unknown
       rejectAmbiguity(of: isSwapped ? right : left, [isSwapped ? left : right], in: comparison)
     }
     compare(
@@ -46,9 +46,10 @@ extension StatementRewriter {
     if subject.withoutParentheses.kind == .row {
       let rows = membership.children.dropFirst() + (membership.query?.selects[0].rows ?? [])
       for (index, part) in subject.withoutParentheses.children.enumerated() {
-        let listed = rows.prefix(32).compactMap { $0.children.dropFirst(index).first }
+        let listed = rows.compactMap { $0.children.dropFirst(index).first }
+        if !listed.isEmpty { rejectAmbiguity(of: part, listed, in: membership) }
         let selected = membership.query.map { [names.origin(ofResult: index, of: $0)] } ?? []
-        for item in listed.map(names.origin(of:)) + selected {
+        for item in listed.prefix(32).map(names.origin(of:)) + selected {
           check(names.origin(of: part), against: item)
         }
       }
@@ -263,7 +264,7 @@ extension StatementRewriter {
         expect(.milliseconds, of: one)
       } else if case .column = one, kind == .unknown, otherKind == .text {
         // Not even a cast to text converts the value of a column.
-        expect(.text, of: one)
+        expect(other.expression?.kind == .cast ? .castText : .text, of: one)
       } else if kinds.converts(other) || kinds.converts(one) {
         continue
       } else if kind == .unknown, otherKind.isText || otherKind.isNumeric {

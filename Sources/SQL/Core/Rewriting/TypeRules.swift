@@ -4,8 +4,16 @@ import Wire
 extension StatementRewriter {
   /// A ticket converts its values instead.
   private func checksTypes(of operands: [Expression]) -> Bool {
-    connection.isExact && !connection.isTicket
-      && !operands.contains { kinds.converts(names.origin(of: $0)) || $0.kind == .row }
+    let origins = operands.map(names.origin(of:))
+    return connection.isExact && !connection.isTicket && !operands.contains { $0.kind == .row }
+      && (!origins.contains(where: kinds.converts) || comparesFieldWithTextCast(origins))
+  }
+
+  /// Unlike other casts, one to text does not make SQLite convert a field that it is compared with.
+  private func comparesFieldWithTextCast(_ origins: [NameResolver.Origin]) -> Bool {
+    origins.count == 2
+      && origins.contains { $0.expression?.kind == .cast && kinds[$0] == .text }
+      && origins.contains { if case .column = $0 { kinds[$0] == .unknown } else { false } }
   }
 
   /// Makes it an error to order text and a number.
@@ -81,6 +89,7 @@ extension StatementRewriter {
       && origins.allSatisfy { origin in
         if case .column(_, "_key") = origin { return true }
         return kinds[origin] == .unknown && !kinds.converts(origin)
+          || comparesFieldWithTextCast(origins)
       }
   }
 

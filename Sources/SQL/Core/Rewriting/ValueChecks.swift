@@ -6,6 +6,8 @@ final class ValueProbe {
   enum Use {
     /// Compared with a value of that kind.
     case text, number, milliseconds, key
+    /// Compared with a cast to text.
+    case castText
     case ordered
     /// The order of a window whose frame is a `RANGE` of distances.
     case ranged
@@ -52,6 +54,10 @@ final class ValueProbe {
         types.contains(.number) && uses.contains(.key),
         "numbers, but _key is text, so it never equals a number. Convert the number, as in "
           + "u._key = CAST(o.user AS TEXT), or compare it with a field."
+      ),
+      (
+        types.contains(.number) && uses.contains(.castText),
+        "numbers but is compared with a cast to text. Cast both sides, or neither."
       ),
       (
         types.contains(.text) && uses.contains(.milliseconds),

@@ -20,7 +20,8 @@ final class StreamSource: TableSource {
   private let host: any StatementHost
   private let connection: SQLConnection
   private var states: [ObjectIdentifier: PlanState] = [:]
-  private var scanCount = 0
+  /// The ID of the latest scan. The host expects each ID only once for a request.
+  var scanCount = 0
   /// The number of scans that have started and not ended.
   private var activeScans = 0
 
