@@ -47,6 +47,7 @@ import Wire
     ("SELECT count(*) FROM long WHERE CAST(n AS numeric) > 1", "[2]"),
     ("SELECT n FROM long ORDER BY n DESC LIMIT 1", "[1.0000000000000000002]"),
     ("SELECT max(big) FROM long", "[18446744073709551617]"),
+    ("SELECT sum(big) FROM long", "[36893488147419103233]"),
     ("SELECT deep->>'n', gps * 2 FROM long LIMIT 1", "[1.0000000000000000001,-244.838831]"),
     ("SELECT CAST(deep->>'n' AS numeric) + 1 FROM long LIMIT 1", "[2.0000000000000000001]"),
     ("SELECT oid, rowid FROM orders WHERE id = 3", "[7,null]"),

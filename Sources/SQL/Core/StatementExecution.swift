@@ -20,6 +20,8 @@ final class StatementRun {
   private var opened: [String: Result<DeclaredTable, SQLError>] = [:]
   private var output = ByteBuffer()
   private var outputRows = 0
+  /// The fields that earlier runs have turned into decimals, each with the error that ended its run.
+  private var longFields: [(name: String, stream: String, cause: SQLError)] = []
   private var hasSentColumns = false
   private var hasSentRows = false
   /// The running statement, until its early warnings have been sent.
@@ -56,12 +58,17 @@ final class StatementRun {
       let next = try StatementRun(request, host: host, timeLimit: timeLimit)
       (next.opened, next.hasSentColumns) = (opened, hasSentColumns)
       (next.connection.deadline, next.source.scanCount) = (connection.deadline, source.scanCount)
+      next.longFields = longFields + [(name, stream, error)]
+      next.connection.checks.notes = connection.checks.notes.union([
+        "The statement ran again to keep all digits of \(name). To avoid that, declare the field "
+          + "as numeric."
+      ])
       return try next.run()
     }
   }
 
   private func execute() throws(SQLError) -> FieldObservations {
-    do {
+    do throws(SQLError) {
       let statement = try compile()
       unreported = statement
       defer {
@@ -69,16 +76,16 @@ final class StatementRun {
         unreported = nil
       }
       let encoder = RowEncoder(statement)
-      if request.format == .object {
-        try send(columns: encoder.columns.map(\.name))
-        try forEachRow(of: statement) { () throws(SQLError) in
-          try encoder.writeObject(into: &output)
-          output.writeASCII("\n")
-          try finishRow()
-        }
-      } else {
-        try writeTable(of: statement, encoder: encoder)
+      let outcome = Result<Void, SQLError> { () throws(SQLError) in
+        try writeRows(of: statement, encoder: encoder)
       }
+      // A field that also has other values is no decimal.
+      for (name, stream, cause) in longFields
+      where !connection.checks.typesOfField(name, stream).isSubset(of: [.number, .null]) {
+        connection.checks.longField = nil
+        throw cause
+      }
+      try outcome.get()
       unreported = nil
       try statement.checkNames()
       try connection.checks.requireNoFaults()
@@ -86,6 +93,7 @@ final class StatementRun {
       encoder.noteBooleans()
       return statement.takeObservations()
     } catch {
+      if error.kind == .invalid, let cause = longFields.last?.cause { throw cause }
       guard error == .interrupted else { throw error }
       throw SQLError(
         .limitExceeded,
@@ -132,6 +140,16 @@ final class StatementRun {
     let outcome = opened[stream] ?? Result { () throws(SQLError) in try host.open(stream: stream) }
     opened[stream] = outcome
     return try outcome.get()
+  }
+
+  private func writeRows(of statement: CompiledStatement, encoder: RowEncoder) throws(SQLError) {
+    guard request.format == .object else { return try writeTable(of: statement, encoder: encoder) }
+    try send(columns: encoder.columns.map(\.name))
+    try forEachRow(of: statement) { () throws(SQLError) in
+      try encoder.writeObject(into: &output)
+      output.writeASCII("\n")
+      try finishRow()
+    }
   }
 
   /// Writes the formats whose columns must be known before the first row.

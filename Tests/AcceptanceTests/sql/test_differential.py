@@ -91,7 +91,8 @@ def integer(sql):
 def is_type_error(message):
     """Unlike SQLite, the server refuses to order text and numbers, and rejects a few other mistakes."""
     return bool(re.search("is compared with|comparison with NULL|A chain such as|Integer overflow. For|than 64 bits|"
-                          "cannot be ordered against|but _key is text|spell times differently", message))
+                          "cannot be ordered against|joins only text|but _key is text|"
+                          "spell times differently", message))
 
 
 class Generator:
@@ -204,6 +205,8 @@ def test_statements_agree_with_sqlite(server, name, rng, reference):
         if response.status == 422 and is_type_error(response.json["detail"]):
             continue
         assert response.status == 200, (sql, response)
+        if any("keep all digits" in warning for warning in response.json["warnings"]):
+            continue  # The reference orders integers beyond 64 bits as blobs.
         assert canonical_rows(response.json["rows"]) == canonical_rows(expected), sql
         nonempty += bool(expected)
     assert nonempty > 150

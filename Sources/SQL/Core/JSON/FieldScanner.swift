@@ -21,7 +21,7 @@ struct FieldScanner {
     /// Whether the statement read text from the field, instead of only scanning a record that has some.
     var hasReadText = false
     var longNumbers = LongNumbers.rounded
-    /// Whether the statement orders the field, so that an integer beyond 64 bits is an error.
+    /// Whether the statement orders the field or computes with it, so that an integer beyond 64 bits is an error.
     var isOrdered = false
     /// The union of `TimeText.spelling` over the sampled records.
     var timeSpellings: UInt64 = 0

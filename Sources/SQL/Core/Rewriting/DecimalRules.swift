@@ -40,6 +40,7 @@ extension StatementRewriter {
   func rewriteExactOperation(_ expression: Expression) {
     guard let operation = DecimalFunctions.Operation(symbol: expression.name) else { return }
     checkIsNotDate(expression)
+    for operand in expression.children { expectShort(operand) }
     let warns = !connection.isExact && exactOperations.contains(ObjectIdentifier(expression))
     let result: DecimalFunctions.LongResult =
       hasLongResult(expression) ? .exact : warns ? .roundedWithWarning : .rounded
@@ -47,6 +48,11 @@ extension StatementRewriter {
     edits.wrap(
       expression.range, DecimalFunctions.compute + "(",
       ", \(operation.rawValue), \(result.rawValue))", isInnermost: true)
+  }
+
+  /// Arithmetic would round an undeclared integer beyond 64 bits.
+  func expectShort(_ operand: Expression) {
+    if connection.isExact { expect(.ordered, of: names.origin(of: operand)) }
   }
 
   /// Does nothing unless the call of `sum` or `total` adds decimals in a format 1 view.

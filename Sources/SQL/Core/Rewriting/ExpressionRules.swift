@@ -100,7 +100,9 @@ extension StatementRewriter {
       if kinds[arguments[1]].isNumeric { probe.uses.insert(.number) }
       edits.replace(call.token, with: RewriteFunctions.arrayContains)
       edits.replace(call.range.upperBound, with: ", \(probe.index))")
-    case "sum", "avg", "total": rewriteDecimalSum(call)
+    case "sum", "avg", "total":
+      if call.name == "sum" { expectShort(first) }
+      rewriteDecimalSum(call)
     case "min", "max":
       expect(.ordered, of: names.origin(of: first))
       if connection.isTicket { matchTypes(ofExtreme: arguments) }
@@ -215,6 +217,7 @@ extension StatementRewriter {
     let (left, right) = (sum.children[0], sum.children[1])
     checkIsNotDate(sum)
     if sum.name == "-", mayBeText(left), mayBeText(right) {
+      for operand in sum.children { expectShort(operand) }
       edits.replace(sum.token, with: ",")
       return edits.wrap(sum.range, RewriteFunctions.difference + "(", ")", isInnermost: true)
     }

@@ -8,6 +8,7 @@ final class ValueProbe {
     case text, number, milliseconds, key
     /// Compared with a cast to text.
     case castText
+    /// Ordered, or used in arithmetic.
     case ordered
     /// The order of a window whose frame is a `RANGE` of distances.
     case ranged
