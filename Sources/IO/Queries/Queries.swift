@@ -28,6 +28,7 @@ package final class Queries: Sendable {
   let driveErasures: ErasureDriving
   /// While this is set, no step is committed, because quotas do not include all states yet.
   let isMeasuringStates = Atomic(false)
+  let commitMarks = CommitMarks()
   let sourceProgressProvider = Mutex<SourceProgressProvider?>(nil)
   private let inputWarnings = InputWarnings()
 
@@ -56,7 +57,7 @@ package final class Queries: Sendable {
   package func start() {
     engine.handleQueryCalls { [weak self, weak placement] message, executor, reply in
       if let self, let call = SourceCall(message) {
-        return answer(call) { progress in executor.execute { reply(SourceCall.encode(progress)) } }
+        return answer(call) { answer in executor.execute { reply(SourceCall.encode(answer)) } }
       }
       if let placement, let call = SummaryCall(message) {
         return placement.answer(call) { summaries in

@@ -175,7 +175,8 @@ package final class QueryPlacement: Sendable {
     return QuerySummary(
       state: status.state, isLoading: status.isLoading, stateBytes: query.stateSize.bytes,
       keyColumns: status.keyColumns, columns: status.columns,
-      position: withPosition ? position(of: query, status) : nil)
+      position: withPosition ? position(of: query, status) : nil,
+      commits: withPosition ? status.commits : [])
   }
 
   private func position(of query: ContinuousQuery, _ status: QueryStatus) -> UpstreamPosition? {

@@ -72,6 +72,8 @@ final class QueryRun {
   /// The planner as of the last commit.
   private(set) var planner: StepPlanner?
   private(set) var size = StateSize()
+  /// The states that a view has published at marks, and then its latest one. See `CommitMark`.
+  private(set) var commits: [PublishedCommit] = []
   /// Whether a step has been committed. Until then a view without GROUP BY may lack its row.
   private(set) var hasStepped = false
 
@@ -421,7 +423,7 @@ final class QueryRun {
     return plan.map {
       StepSource(
         settings.definition, $0, streams: streams, at: position, endsAtTails: false,
-        services: services, on: executor, readRows: readRows)
+        services: services, view: query.incarnation, on: executor, readRows: readRows)
     }
   }
 
@@ -644,6 +646,7 @@ final class QueryRun {
     adopt(progress, result)
     (hasStepped, hasSteppedSincePostponing) = (true, true)
     planner = source?.planner
+    noteCommit(progress)
     // A step that wrote nothing does not show that a quota has room.
     if lastStepBytes > 0 { stepBytes = min(2 * stepBytes, services.tuning.stepBytes) }
     if !skips.isEmpty, skip != .gap { skip = nil }
@@ -652,6 +655,20 @@ final class QueryRun {
     stepped(result, counts)
     changed()
     proceed()
+  }
+
+  private func noteCommit(_ progress: QueryProgress) {
+    guard settings.definition.publishesCommits else { return }
+    let inputs = progress.input.tables.prefix(query.currentInputs.count).map(\.offsets)
+    // An erasure adds changes without reading input, and can leave no source.
+    let isRepeated = commits.last?.inputs == inputs && !progress.isPublishing
+    guard isRepeated || source?.planner.isUnpublished == false else { return }
+    if let last = commits.last, isRepeated || source?.markedCuts.contains(last.inputs) != true {
+      commits.removeLast()
+    }
+    commits =
+      commits.suffix(CommitMarks.countMax)
+      + [PublishedCommit(inputs: inputs, changes: progress.changes)]
   }
 
   /// Commits the state file after the journal.
@@ -797,6 +814,7 @@ final class QueryRun {
     _ = beginGroup(of: frames, result, at: end, in: journal, &progress)
     write(frames, progress) { [progress] run in
       run.adopt(progress, result)
+      run.noteCommit(progress)
       if result.sweep == .finished { run.services.totals.count(\.sweeps) }
       if result.sweep == nil {
         run.retracted()

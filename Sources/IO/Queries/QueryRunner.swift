@@ -384,7 +384,7 @@ package final class QueryRunner {
   private func changed() {
     if let run, let progress = run.progress {
       show(progress, run.size, run.plan, warnings: run.warnings)
-      status.planner = run.planner
+      (status.planner, status.commits) = (run.planner, run.commits)
       let isCurrent = run.hasStepped || query.statementNumber == 0
       status.keyColumns = isCurrent ? run.plan?.keyColumns ?? [] : []
       status.columns = isCurrent ? run.plan?.columns ?? [] : []

@@ -52,6 +52,8 @@ package struct QueryStatus: Sendable {
   var position: InputPosition?
   /// The planner as of the last commit on this node.
   var planner: StepPlanner?
+  /// See `QueryRun.commits`.
+  var commits: [PublishedCommit] = []
   /// See `ContinuousPlan.keyColumns`. Empty until the rows are known to belong to the current statement.
   var keyColumns: [String] = []
   /// See `ContinuousPlan.columns`. Empty under the same condition.
@@ -99,6 +101,8 @@ package struct QuerySummary: Sendable {
   package var columns: [String] = []
   /// Set on request, once the query knows its position and has the rows of the views that it reads.
   var position: UpstreamPosition?
+  /// Set together with `position`, but also while a view is between two commits.
+  var commits: [PublishedCommit] = []
 }
 
 /// Estimates how many of the last thousand input records were rejected.

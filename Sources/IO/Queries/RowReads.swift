@@ -53,8 +53,8 @@ package enum RowsFailure: Error, Sendable, Equatable {
   static func failing(rows count: Int) -> RowsFailure {
     .stopped(
       "The view's statement raises an error for \(count) \(count == 1 ? "row" : "rows"). "
-        + "To see the cause, run it with POST /v1/sql. The view recovers once the rows are "
-        + "corrected or deleted.")
+        + "To find the cause, see its status or run it with POST /v1/sql. The view recovers once "
+        + "the rows are corrected or deleted.")
   }
 
   /// One or more complete sentences.

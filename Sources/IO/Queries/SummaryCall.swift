@@ -31,6 +31,8 @@ struct SummaryCall {
         "key_columns": .array(summary.keyColumns.map(JSONValue.string)),
         "columns": .array(summary.columns.map(JSONValue.string)),
         "position": summary.position?.document ?? .null,
+        "commits": .array(
+          summary.commits.map { UpstreamPosition(offsets: $0.inputs + [[$0.changes]]).document }),
       ]
     }
     return ByteBuffer(string: JSONValue.object(document).text())
@@ -48,6 +50,10 @@ struct SummaryCall {
         keyColumns: value["key_columns"]?.asTexts ?? [],
         columns: value["columns"]?.asTexts ?? [],
         position: value["position"].flatMap { $0.isNull ? nil : UpstreamPosition($0) })
+      summaries[incarnation]?.commits = (value["commits"]?.asArray ?? []).compactMap { commit in
+        let offsets = UpstreamPosition(commit).offsets
+        return offsets.last?.first.map { PublishedCommit(inputs: offsets.dropLast(), changes: $0) }
+      }
     }
     return summaries
   }

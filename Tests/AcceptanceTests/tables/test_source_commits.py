@@ -209,7 +209,9 @@ def test_a_commit_that_exceeds_one_step_of_a_view_appears_at_once(server, tmp_pa
     log = capture(server, tmp_path, "t", table=True)
     create(server, "views", "wide", "SELECT id, turn, printf('%.*c', 100000, 'x') AS text FROM t")
     create(server, "views", "turns", "SELECT min(turn) AS low, max(turn) AS high, count(text) AS n FROM wide")
-    create(server, "views", "mixed", "SELECT t.id FROM t JOIN turns ON turns.low = t.turn")
+    create(server, "views", "torn", "SELECT t.id FROM t JOIN turns ON turns.low <> t.turn")
+    create(server, "views", "late", "SELECT min(turn) AS low FROM t", refresh="1h")
+    create(server, "views", "mixed", "SELECT t.id FROM t JOIN late ON late.low = t.turn")
     assert "different commits" in wait_for(server, "/v1/views/mixed", lambda view: view["warnings"])["warnings"][0]
 
     def turn_of(key):
@@ -228,6 +230,26 @@ def test_a_commit_that_exceeds_one_step_of_a_view_appears_at_once(server, tmp_pa
     assert rows(server, "turns") == {"[]": {"low": 2, "high": 2, "n": 150}}
     states = {tuple(record["value"].values()) for record in server.read_all("turns")}
     assert states <= {(None, None, 0), (1, 1, 150), (2, 2, 150)}
+    assert rows(server, "torn") == {} and server.read_all("torn") == []
+    assert server.get("/v1/views/torn").json["warnings"] == []
+
+
+def test_a_view_holds_back_its_changes_while_one_of_its_paths_is_paused(server, tmp_path):
+    log = capture(server, tmp_path, "invoices", "payments", table=True)
+    create(server, "views", "paid", "SELECT id, sum(cents) AS cents FROM payments GROUP BY id")
+    create(server, "views", "unpaid", "SELECT i.id FROM invoices i LEFT JOIN paid p ON p.id = i.id WHERE p.id IS NULL")
+    log.commit(change("invoices", {"id": 1}))
+    wait_for_ids(server, "unpaid", [1])
+    assert server.request("POST", "/v1/views/paid:pause").status == 200
+    wait_for(server, "/v1/views/paid", lambda view: view["state"] == "paused")
+    log.commit(change("invoices", {"id": 2}), change("payments", {"id": 2, "cents": 5}))
+    log.commit(change("invoices", {"id": 3}))
+    wait_for_ids(server, "invoices", [1, 2, 3])
+    assert server.get("/v1/views/unpaid/rows").status == 409
+    until(lambda: "query_input_paused" in kinds(problems(server)))
+    assert server.request("POST", "/v1/views/paid:resume").status == 200
+    wait_for_ids(server, "unpaid", [1, 3])
+    assert [record["value"] for record in server.read_all("unpaid")] == [{"id": 1}, {"id": 3}]
 
 
 def test_a_view_of_transfers_never_shows_another_total(server, tmp_path):

@@ -1,4 +1,5 @@
 // The tables of an ad-hoc statement that consist of rows instead of stored records.
+import IO
 import NIOCore
 import Wire
 
@@ -30,6 +31,9 @@ final class ViewTable: RowTable {
   private var pinnedAt: [Offset]?
   private var positions: [Int: Position] = [:]
   private var isReleased = false
+  /// The rows that replace pinned ones, by their keys. An empty row removes its key.
+  private var changes: [ByteBuffer: ByteBuffer] = [:]
+  private lazy var changedKeys = changes.keys.sorted { $0.precedes($1) }
   /// Called with a warning if the view is not following its input.
   private let warn: (String) -> Void
 
@@ -39,6 +43,24 @@ final class ViewTable: RowTable {
     self.reader = reader
     self.fresh = fresh
     self.time = time
+  }
+
+  var stream: Stream { reader.stream }
+
+  /// Replies with the offsets of the changes that the pinned rows include.
+  func pin(reply: @escaping (Result<[Offset], Problem>) -> Void) {
+    readPinned(.key(ByteBuffer(string: "[]"))) { reply($0.map(\.offsets)) }
+  }
+
+  /// Applies changes that follow the pinned rows. Call it before the first scan.
+  func overlay(_ batch: ScanBatch) {
+    batch.chunk.forEachRecord(from: batch.range.lowerBound) { record in
+      guard record.offset < batch.range.upperBound else { return false }
+      guard record.fitsTable, let key = record.key else { return true }
+      let isDelete = stream.view == nil ? record.deletesKey : record.isTombstone
+      changes[ByteBuffer(bytes: key)] = isDelete ? ByteBuffer() : ByteBuffer(bytes: record.value)
+      return true
+    }
   }
 
   func next(_ scan: TableScan, reply: @escaping StreamScan.Reply) {
@@ -70,24 +92,54 @@ final class ViewTable: RowTable {
     _ selection: RowsRequest.Selection, for scan: TableScan, reply: @escaping StreamScan.Reply
   ) {
     let position = positions[scan.id] ?? Position()
+    readPinned(selection) { [self] result in
+      guard case .success(let page) = result else { return reply(result.map { _ in nil }) }
+      let rows = changes.isEmpty ? page.rows : applyChanges(to: page, of: selection)
+      positions[scan.id] = Position(
+        lastKey: page.rows.last?.key, offset: position.offset + rows.count, hasMore: page.hasMore)
+      guard !rows.isEmpty || !page.hasMore else { return next(scan, reply: reply) }
+      reply(.success(ScanBatch(rows: rows, startingAt: position.offset, time: time)))
+    }
+  }
+
+  private func readPinned(
+    _ selection: RowsRequest.Selection, reply: @escaping (Result<ViewRows, Problem>) -> Void
+  ) {
     reader.read(RowsRequest(selection, snapshot: snapshot), fresh: fresh && pinnedAt == nil) {
       [self] result in
       // A read that waited for the view pins its commit only now.
       guard !isReleased else { return reader.release(snapshot: snapshot) }
-      reply(
-        result.flatMap { page in
-          guard page.offsets == pinnedAt ?? page.offsets else {
-            let detail = "The view \"\(scan.stream)\" restarted during the statement. Run it again."
-            return .failure(Problem(.sqlUnavailable, detail))
-          }
-          if pinnedAt == nil { page.warnings(about: reader.view).forEach(warn) }
-          pinnedAt = page.offsets
-          positions[scan.id] = Position(
-            lastKey: page.rows.last?.key, offset: position.offset + page.rows.count,
-            hasMore: page.hasMore)
-          return .success(ScanBatch(rows: page.rows, startingAt: position.offset, time: time))
-        })
+      guard case .success(let page) = result else { return reply(result) }
+      guard page.offsets == pinnedAt ?? page.offsets else {
+        let detail = "The view \"\(stream.name)\" restarted during the statement. Run it again."
+        return reply(.failure(Problem(.sqlUnavailable, detail)))
+      }
+      if pinnedAt == nil { page.warnings(about: reader.view).forEach(warn) }
+      pinnedAt = page.offsets
+      reply(result)
     }
+  }
+
+  private func countChangedKeys(through key: ByteBuffer) -> Int {
+    changedKeys.partitionPoint { !key.precedes($0) }
+  }
+
+  private func applyChanges(to page: ViewRows, of selection: RowsRequest.Selection)
+    -> [OutputRecord]
+  {
+    let keys: [ByteBuffer]
+    switch selection {
+    case .key(let key): keys = [key]
+    case .page(let after, _, _):
+      let start = after.map(countChangedKeys) ?? 0
+      let end = page.hasMore ? page.rows.last?.key.map(countChangedKeys) : nil
+      keys = Array(changedKeys[start..<(end ?? changedKeys.count)])
+    }
+    let changed = keys.compactMap { key in
+      changes[key].flatMap { $0.readableBytes == 0 ? nil : OutputRecord(key: key, value: $0) }
+    }
+    let kept = page.rows.filter { $0.key.flatMap { changes[$0] } == nil }
+    return (kept + changed).sorted { ($0.key ?? ByteBuffer()).precedes($1.key ?? ByteBuffer()) }
   }
 
   func close(scan id: Int) { positions[id] = nil }

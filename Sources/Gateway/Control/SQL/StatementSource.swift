@@ -23,6 +23,8 @@ final class StatementSource {
   private let preview: QueryPreview.Results?
   /// The only table of a statement that exports the records of a read.
   private let export: ExportScans?
+  /// Whether the tables have been brought to one commit, which happens before the first scan.
+  private var isAligned = false
   private var scanned = ScanTotals()
   private var trimmedCount = 0
   /// About views that do not follow their inputs, and about change records that are read as plain events.
@@ -118,6 +120,17 @@ final class StatementSource {
   func next(_ scan: TableScan, scopes: Scopes, reply: @escaping StreamScan.Reply) {
     if let preview { return preview.table.next(scan, reply: reply) }
     if let export { return export.next(scan, reply: reply) }
+    if fresh, !isAligned, rowTables[scan.stream] != nil {
+      isAligned = true
+      let tables = rowTables.ordered { $0.key < $1.key }.compactMap { $0.value as? ViewTable }
+      return StatementCommit.align(tables, for: request) { [self] problem in
+        if let problem {
+          reply(.failure(problem))
+        } else {
+          next(scan, scopes: scopes, reply: reply)
+        }
+      }
+    }
     let count: StreamScan.Reply = { [self] result in
       switch result {
       case .success(let batch?):

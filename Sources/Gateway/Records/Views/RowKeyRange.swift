@@ -71,7 +71,7 @@ enum RowKeyRange {
 
 extension ByteBuffer {
   /// Compares keys in the order in which rows are stored.
-  func precedes(_ other: ByteBuffer) -> Bool {
+  package func precedes(_ other: ByteBuffer) -> Bool {
     readableBytesView.lexicographicallyPrecedes(other.readableBytesView)
   }
 }

@@ -7,7 +7,7 @@ import Wire
 /// Must be used only on the request's event loop.
 package struct ViewReader {
   /// The stream of the changes. That of a view has one shard.
-  let stream: Stream
+  package let stream: Stream
   package let view: ContinuousQuery
   private let queries: Queries
   private let executor: any Executor

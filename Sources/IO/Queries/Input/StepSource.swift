@@ -75,6 +75,10 @@ package final class StepSource {
   private var ends: [[Offset]]?
   /// The offsets at which the steps end before newer records are read, if the view publishes only commits.
   private var cut: CommitCut?
+  /// Nil unless other readers can wait for the commits of this view.
+  private let aligner: CommitAligner?
+  /// The current statement's offsets in the latest cuts that came from marks.
+  private(set) var markedCuts: [[[Offset]]] = []
   /// For each input, the offsets of the last page of rows that was taken in. No cut may precede them.
   private var seedEnds: [Int: [Offset]] = [:]
   /// The number of inputs that precede those of a replacement.
@@ -96,13 +100,16 @@ package final class StepSource {
   init(
     _ definition: ContinuousDefinition, _ plan: ContinuousPlan, streams: [Stream],
     at position: InputPosition, endsAtTails: Bool, services: QueryServices,
-    on executor: any Executor, readRows: @escaping RowsReader
+    view: UInt64? = nil, on executor: any Executor, readRows: @escaping RowsReader
   ) {
     self.streams = streams
     self.endsAtTails = endsAtTails
     self.executor = executor
     self.readRows = readRows
     (engine, owner) = (services.engine, services.owner)
+    aligner = services.owner.queries.flatMap { queries in
+      view.map { CommitAligner(queries, view: $0, on: executor) }
+    }
     clock = services.clock
     stepBytes = services.tuning.stepBytes
     currentInputCount = position.tables.count { $0.statement == position.tables[0].statement }
@@ -148,7 +155,9 @@ package final class StepSource {
     guard let (step, seed) = current else { preconditionFailure("no step awaits a result") }
     current = nil
     let records = planner.advance(step, result, now: clock.monotonic)
-    isAtCommit = !planner.isUnpublished && (cut.map { position.hasReached($0.offsets) } ?? true)
+    isAtCommit =
+      !planner.isUnpublished
+      && (cut.map { $0.includesReplacement && position.hasReached($0.offsets) } ?? true)
     // A replacement's backlog must not hold up the current statement.
     if !result.hasMore, position.hasReached(Array(tails.prefix(currentInputCount))) { cut = nil }
     // A lookup table is in use as long as its source is, even if it has no new records. The current revision is
@@ -271,10 +280,13 @@ package final class StepSource {
     }
   }
 
+  /// The offsets that no cut may precede.
+  private var floor: [[Offset]] {
+    position.tables.enumerated().map { zip($1.offsets, seedEnds[$0] ?? $1.offsets).map(max) }
+  }
+
   private func findCut() {
-    let known = tails.enumerated().map { input, tails in
-      zip(zip(tails, position.tables[input].offsets).map(max), seedEnds[input] ?? tails).map(max)
-    }
+    let known = zip(tails, floor).map { zip($0, $1).map(max) }
     guard planner.isUnpublished || position.lag(behind: known) > 0, let queries = owner.queries
     else {
       cut = CommitCut(offsets: known)
@@ -289,10 +301,7 @@ package final class StepSource {
   private func extend(_ found: CommitCut, toCommitsOfViews inputs: Range<Int>) {
     guard let input = inputs.first(where: { streams[$0].view?.publishesCommits == true }),
       let view = streams[input].view
-    else {
-      cut = found
-      return plan()
-    }
+    else { return align(found) }
     readRows(
       view, RowsRequest(.page(after: nil, rowsMax: 1, bytesMax: 1)), false,
       resume { source, result in
@@ -303,6 +312,43 @@ package final class StepSource {
         }
         source.extend(cut, toCommitsOfViews: input + 1..<inputs.upperBound)
       })
+  }
+
+  /// Ends the cut at a mark instead, if the inputs advance independently or a reader of this view has set one.
+  private func align(_ found: CommitCut) {
+    guard found.isComplete, let aligner,
+      let graph = CommitGraph(of: streams, engine)
+        ?? CommitGraph(of: Array(streams.prefix(currentInputCount)), engine)
+    else {
+      cut = found
+      return plan()
+    }
+    let floor = floor
+    let passed = Dictionary(zip(streams.map(\.incarnation), floor)) { zip($0, $1).map(max) }
+    let finish = resume { (source, cut: CommitCut) in
+      source.cut = cut
+      source.plan()
+    }
+    aligner.align(graph, notBefore: passed) { [self] outcome in
+      var cut = found
+      switch outcome {
+      case .unmarked: break
+      case .noCommit: cut.isComplete = false
+      case .waiting: cut = CommitCut(offsets: floor, isComplete: false)
+      case .marked(let ends):
+        for (input, stream) in streams.enumerated() where graph.contains(stream) {
+          cut.offsets[input] = ends[stream.incarnation] ?? floor[input]
+          guard ends[stream.incarnation] == nil else { continue }
+          cut.includesReplacement = false
+          if input < currentInputCount { cut.isComplete = false }
+        }
+        markedCuts =
+          markedCuts.suffix(CommitMarks.countMax) + [Array(cut.offsets.prefix(currentInputCount))]
+      }
+      // A view whose changes are ahead of its last commit must not keep this one in a busy loop.
+      guard graph.hasSeveralPaths, cut.offsets == floor else { return finish(cut) }
+      executor.schedule(after: .milliseconds(5)) { [cut] in finish(cut) }
+    }
   }
 
   /// Whether the current statement's inputs may be within a commit after `batches`.

@@ -72,7 +72,7 @@ package struct Pipeline {
       }
   }
 
-  /// Each view publishes the commits of a source at its own pace.
+  /// Outside a `CommitGraph`, each view publishes the commits of a source at its own pace.
   private func mixedCommitsWarning(about query: ContinuousQuery) -> String? {
     guard query.publishesCommits else { return nil }
     let streams = query.currentInputs.compactMap { engine.stream(of: $0.stream) }
@@ -81,10 +81,12 @@ package struct Pipeline {
         .compactMap(engine.stream(of:)).flatMap { engine.connectors(that: .write, $0) }
         .filter(\.isSource).map(\.name)
     }
+    let graph = CommitGraph(of: streams, engine)
     let view = streams.first { view in
       view.view != nil
         && streams.contains {
           $0.name != view.name && !Set(sources(of: $0)).isDisjoint(with: sources(of: view))
+            && (graph?.contains($0) != true || graph?.contains(view) != true)
         }
     }
     return view.map {

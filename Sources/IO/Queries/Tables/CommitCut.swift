@@ -9,6 +9,8 @@ struct CommitCut: Sendable {
   var offsets: [[Offset]]
   /// False if a source is in the middle of a snapshot or cannot be reached, so that nothing may be published yet.
   var isComplete = true
+  /// False if the offsets are at a commit only for the current statement.
+  var includesReplacement = true
 }
 
 extension Queries {
@@ -31,8 +33,7 @@ extension Queries {
   ) {
     var found: [(source: Connector, streams: [ConnectorSpec.Use])] = []
     for stream in streams {
-      for source in engine.connectors(that: .write, stream)
-      where source.isSource && source.spec.streams.contains(stream.use) {
+      for source in engine.sources(of: stream) {
         if let index = found.firstIndex(where: { $0.source.name == source.name }) {
           if !found[index].streams.contains(stream.use) { found[index].streams.append(stream.use) }
         } else {
