@@ -28,6 +28,10 @@ import Wire
       #"{"n":1.0000000000000000002,"big":18446744073709551617}"#,
       #"{"n":1,"big":18446744073709551616}"#,
     ],
+    "twin": [
+      #"{"n":1.0000000000000000002,"list":[1.0000000000000000001],"#
+        + #""deep":{"big":20000000000000000001}}"#
+    ],
     "sums": [#"{"n":9223372036854775807}"#, #"{"n":5}"#, #"{"n":-10}"#],
     "scalars": ["5", "\"text\"", "null", "[1]"], "empty": [],
   ])
@@ -46,6 +50,17 @@ import Wire
     ("SELECT count(*) FROM long WHERE n > 1", "[2]"),
     ("SELECT count(*) FROM long WHERE CAST(n AS numeric) > 1", "[2]"),
     ("SELECT n FROM long ORDER BY n DESC LIMIT 1", "[1.0000000000000000002]"),
+    ("SELECT count(*) FROM long a JOIN twin b ON a.n = b.n", "[1]"),
+    ("SELECT _offset FROM long WHERE n = 1.0000000000000000001", "[0]"),
+    ("SELECT count(*) FROM orders WHERE id >= 1.0000000000000000001", "[2]"),
+    (
+      "SELECT floor(big), -big FROM long LIMIT 1 OFFSET 1",
+      "[18446744073709551617,-18446744073709551617]"
+    ),
+    (
+      "SELECT value, value::numeric, array_contains(list, 1) FROM twin, json_each(list)",
+      "[1.0000000000000000001,1.0000000000000000001,0]"
+    ),
     ("SELECT max(big) FROM long", "[18446744073709551617]"),
     ("SELECT sum(big) FROM long", "[36893488147419103233]"),
     ("SELECT deep->>'n', gps * 2 FROM long LIMIT 1", "[1.0000000000000000001,-244.838831]"),
@@ -264,6 +279,11 @@ import Wire
     #expect(host.warnings.count == 1 && host.warnings[0].contains(warning), "\(host.warnings)")
   }
 
+  @Test func addsMoreTermsThanSQLiteCanNest() throws {
+    let terms = String(repeating: " + total - id + 0.1", count: 40)
+    #expect(try host.query("SELECT total\(terms) FROM orders LIMIT 1") == "[394.5]")
+  }
+
   @Test func rejectsAnAliasThatHidesAField() throws {
     let error = try #require(host.error("SELECT id * 2 AS total FROM orders WHERE total > 2"))
     #expect(error.message.contains("both a result column and a field"))
@@ -284,6 +304,13 @@ import Wire
     ("id = (SELECT id FROM orders)", "several rows"),
     ("user IN (SELECT id FROM orders)", "compared with numbers in id"),
     ("iso(id * 1e15) IS NULL", "9999"),
+    ("coalesce(total, '0') IS NULL", "total is a number"),
+    ("nullif(id, '1') IS NULL", "id is a number"),
+    ("CASE id WHEN '1' THEN 1 END", "id is a number"),
+    ("items || '[1]' IS NULL", "joins only text"),
+    ("EXISTS (SELECT 1 FROM long WHERE big % 10 = 7)", "more than 15 digits"),
+    ("EXISTS (SELECT 1 FROM twin WHERE deep->>'big' + 1 > 0)", "than 64 bits"),
+    ("EXISTS (SELECT 1 FROM twin, json_each(list) WHERE value + 1 > 2)", "than 64 bits"),
     ("EXISTS (SELECT 1 FROM long WHERE deep->>'n' + 1 > 0)", "CAST(deep->>'n' AS numeric)"),
   ])
   func rejectsAConditionThatWouldMislead(condition: String, message: String) throws {
@@ -294,6 +321,11 @@ import Wire
   @Test(arguments: [
     ("SELECT 'é', lenght(id) FROM orders", 12, "Did you mean length()?"),
     ("SELECT userId, userid, nvl() FROM cases", 23, "coalesce()"),
+    ("SELECT count(* FROM orders", 15, "parenthesis or END is missing"),
+    (
+      "SELECT name FROM (SELECT * FROM orders o JOIN users u ON u.id = o.user)", 7,
+      "several streams"
+    ),
     ("SELECT id FORM orders", 15, "Did you mean FROM"),
     ("SELECT id FROM orders WHERE", 27, "incomplete"),
     ("SELECT order FROM orders", 7, "\"order\""),

@@ -101,12 +101,28 @@ package final class CompiledStatement {
       rewriter?.scalesOfSums ?? [:], rewriter?.longAggregates ?? [:]
     )
     if connection.isExact { markLongNumbers() }
+    if let presence, !isRepeated {
+      try checkGuesses(rewriter?.names.guessedFields ?? [:], presence)
+    }
     if text.rejectsMistakes, let (message, offset) = rewriter?.firstMistake {
       throw text.error(message, at: schema.text.token(atRewrittenOffset: offset))
     }
   }
 
   deinit { sqlite3_finalize(handle) }
+
+  /// Rejects a field that is taken from the first stream of a subquery's `*`, although only another stream has it.
+  private func checkGuesses(_ guesses: [String: String], _ presence: any FieldPresence)
+    throws(SQLError)
+  {
+    for (name, stream) in guesses where try presence.has(name, in: stream) != true {
+      for table in tables where try presence.has(name, in: table.stream) == true {
+        throw text.error(
+          StatementRewriter.explainGuess(of: name, in: stream),
+          at: tree.columns.first { text.tokens[$0.token].text == name }?.token)
+      }
+    }
+  }
 
   private func markLongNumbers() {
     for table in tables {
@@ -201,12 +217,6 @@ package final class CompiledStatement {
           "The name \(name) is ambiguous, because it is both a result column and a field of "
             + "\(plan.stream). Qualify the field with the stream, or rename the result column.")
       }
-    }
-    for (name, stream) in connection.checks.guessedFields {
-      guard let field = columns.fields.firstIndex(where: { $0.name == name }),
-        types(ofField: field, in: stream).isEmpty, !types(ofField: field).isEmpty
-      else { continue }
-      throw SQLError(.failed, StatementRewriter.explainGuess(of: name, in: stream))
     }
     try checkQuotedNames()
   }

@@ -93,7 +93,7 @@ FORMS = {
         "substring({text} FROM {int_literal} FOR {count_literal})", "substring({text} FROM {int_literal})",
         "trim({text})", "trim(LEADING 'aA' FROM {text})", "replace({text}, 'a', 'xy')", "split_part({text}, 'a', 2)",
         "{text}::varchar(2)", "({decimal_column} + {int_literal})::text", "round({decimal}, 2)::text",
-        "('$' || {decimal_column} * {decimal_literal})"],
+        "('$' || {decimal_column} * {decimal_literal})", "coalesce({decimal_column}, 0)::text"],
     "instant": [
         "({instant} + interval {step_literal})", "({instant} - interval {step_literal})",
         "date_trunc({unit_literal}, {instant})", "({local_column} AT TIME ZONE {zone_literal})", "{date}::timestamptz"],

@@ -89,6 +89,11 @@ extension Binder {
     {
       return "decimal_text(\(value), \(String(scale)))"
     }
+    if case let inner = value.withoutParentheses, inner.kind == .call, inner.name == "coalesce",
+      inner.children.contains(where: { types.scale(of: $0) ?? 0 > 0 })
+    {
+      return "coalesce(\(inner.children.map { "CAST(\(asText($0)) AS TEXT)" as Fragment }))"
+    }
     return switch types[value] {
     case .boolean: "CASE \(value) WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
     case .paddedText: "rtrim(\(value))"
@@ -105,7 +110,8 @@ extension Binder {
     guard let first = arguments.first else { return nil }
     let separator = tokens[first.range.upperBound + 1].syntax
     switch call.name {
-    case "extract": return try part(tokens[call.token + 2].text.sqlLiteral, of: first)
+    case "extract":
+      return try part(tokens[call.token + 2].text.asciiLowercased.sqlLiteral, of: first)
     case "date_part" where arguments.count == 2:
       return try literal(first).map { field throws(SQLError) in
         try part(field.sqlLiteral, of: arguments[1])

@@ -75,11 +75,10 @@ extension Binder {
     try checkTypes(of: comparison)
     if deciding == nil, let bound = bind(textComparison: comparison) { return bound }
     guard comparison.query == nil, let type = deciding ?? known.first else {
-      // An undeclared field has the same value as a literal only if neither is a decimal.
       guard comparison.query == nil else { return nil }
       return source(
         comparison.range,
-        with: operands.map { ($0.range, isSignedLiteral($0) ? source($0.range) : "\($0)") })
+        with: operands.map { ($0.range, literalBesideField($0) ?? "\($0)") })
     }
     var needsKeys = type.needsSortKey
     switch type {
@@ -93,9 +92,18 @@ extension Binder {
     return source(comparison.range, with: converted)
   }
 
-  private func isSignedLiteral(_ value: Expression) -> Bool {
-    value.kind == .literal
-      || [.prefix, .group].contains(value.kind) && isSignedLiteral(value.children[0])
+  /// Returns a literal in the form that an undeclared field with the same digits has, or nil for another expression.
+  private func literalBesideField(_ value: Expression) -> Fragment? {
+    guard value.kind == .literal else {
+      guard [.prefix, .group].contains(value.kind) else { return nil }
+      let inner = value.children[0]
+      return literalBesideField(inner).map { source(value.range, with: [(inner.range, $0)]) }
+    }
+    let isRounded = Array(value.name.utf8).withUnsafeBytes { digits in
+      tokens[value.token].kind == .number && JSONNumber.isSpelled(by: digits)
+        && SQLValue.decoding(json: digits) { LongNumbers.rejected.read($0, from: digits) == nil }
+    }
+    return isRounded ? longLiteral(value) ?? source(value.range) : source(value.range)
   }
 
   /// Rejects a column of text that is compared with a number. A ticket converts its values instead.
@@ -270,7 +278,28 @@ extension Binder {
     return Shift(interval: "\(text.sqlLiteral)", milliseconds: interval.fixedMilliseconds)
   }
 
+  /// Puts the terms of a long sum in parentheses, ten at a time. Each operator becomes a call around the earlier terms,
+  /// and SQLite's parser can nest only about 30 calls.
+  private func regroup(_ sum: Expression) -> Fragment? {
+    let chain = Array(
+      sequence(first: sum) { $0.children.first }.prefix {
+        $0.kind == .infix && ($0.name == "+" || $0.name == "-")
+      }.reversed())
+    guard chain.count > 16, case let terms = [chain[0].children[0]] + chain.map({ $0.children[1] }),
+      terms.allSatisfy({ types[$0] == .unknown || types[$0].isNumeric && !types[$0].isTime })
+    else { return nil }
+    var (text, count): (Fragment, Int) = ("((\(terms[0])", 1)
+    for (operation, term) in zip(chain, terms.dropFirst()) {
+      let startsGroup = count >= 10 && operation.name == "+"
+      text.appendLiteral(startsGroup ? ") + (" : " \(operation.name) ")
+      text.appendInterpolation(term)
+      count = startsGroup ? 1 : count + 1
+    }
+    return "\(text)))"
+  }
+
   private func bind(sum: Expression) throws(SQLError) -> Fragment? {
+    if let grouped = regroup(sum) { return grouped }
     var (time, span) = (sum.children[0], sum.children[1])
     if types[time].isInterval, types[span].isInterval {
       return "(\(milliseconds(time)) \(sum.name) \(milliseconds(span)))"

@@ -110,6 +110,9 @@ extension StatementRewriter {
       return [.verbatim]
     case (.call, _) where Self.approximateCalls.contains(parent.name), (.infix, "/"):
       return [.approximate]
+    case (.call, "round")
+    where parent.children.count == 2 && Int(parent.children[1].name) ?? 9 <= 6:
+      return [.approximate]
     case (.infix, _) where parent.isComparison, (.between, _):
       let areShort = parent.children.allSatisfy {
         $0 === operand || isShort($0) || kinds[$0] == .instant

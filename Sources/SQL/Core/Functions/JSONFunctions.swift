@@ -100,9 +100,11 @@ enum JSONFunctions {
         if let first = part?.first {
           probe?.types.formUnion(FieldScanner.type(startingWith: first))
         }
-        if SQLValue.decoding(json: part ?? .empty, wanted.equals) {
-          return call.finish(.integer(1))
+        let isEqual = SQLValue.decoding(json: part ?? .empty) { value in
+          let choice: LongNumbers = call.connection.isExact ? .approximate : .rounded
+          return choice.read(value, from: part ?? .empty).map(wanted.equals) == true
         }
+        if isEqual { return call.finish(.integer(1)) }
       }
       call.finish(.integer(0))
     }

@@ -287,8 +287,8 @@ extension StatementRewriter {
   }
 
   func expect(_ use: ValueProbe.Use, of origin: NameResolver.Origin) {
-    // Only a field's probe is free, and only a field can hold a number beyond 64 bits unnoticed.
-    if use == .ordered, origin.expression != nil { return }
+    // Only these have a free probe, and can hold a number beyond 64 bits unnoticed.
+    if use == .ordered, let value = origin.expression, rewriteLookup(value) == nil { return }
     if kinds[origin] == .unknown { probe(for: origin)?.uses.insert(use) }
   }
 

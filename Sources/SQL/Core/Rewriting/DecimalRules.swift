@@ -52,7 +52,7 @@ extension StatementRewriter {
 
   /// Arithmetic would round an undeclared integer beyond 64 bits.
   func expectShort(_ operand: Expression) {
-    if connection.isExact { expect(.ordered, of: names.origin(of: operand)) }
+    if connection.isExact, !mayBeLong(operand) { expect(.ordered, of: names.origin(of: operand)) }
   }
 
   /// Does nothing unless the call of `sum` or `total` adds decimals in a format 1 view.

@@ -8,6 +8,8 @@ extension StatementRewriter {
     "from_local": 0, "iso": 0, "ms": 0, "strftime": 1, "time": 0, "to_local": 0, "tumble": 0,
   ]
 
+  private static let exactFunctions = Set(words: "abs ceil ceiling floor mod round sign sum trunc")
+
   /// Lets the magnitude of a field's number decide its unit. A computed number is always in milliseconds.
   func readAsEpochTime(_ value: Expression) {
     guard connection.isExact, kinds[value] == .unknown else { return }
@@ -21,6 +23,7 @@ extension StatementRewriter {
     case "+", "-": rewriteSum(operation)
     case "*", "/", "%":
       for operand in [left, right] {
+        if operation.name == "%" { expectShort(operand) }
         if operation.name == "%", operand.kind != .literal || Int64(operand.name) == nil {
           wrap(operand, as: .integer)
         } else if mayBeText(operand) {
@@ -41,7 +44,7 @@ extension StatementRewriter {
         noteMistake(Self.orNote, at: operation)
       }
       guard [left, right].allSatisfy({ kinds[$0] == .unknown || isJSONLiteral($0) }) else { break }
-      wrap(right, as: .joined)
+      for operand in [left, right] where !isConstant(operand) { wrap(operand, as: .joined) }
     case "and", "or":
       guard kinds[left] == .plainText || kinds[right] == .plainText else { break }
       noteMistake(
@@ -87,6 +90,7 @@ extension StatementRewriter {
     {
       readAsEpochTime(arguments[position])
     }
+    if Self.exactFunctions.contains(call.name) { arguments.forEach(expectShort) }
     switch call.name {
     case "text_like" where connection.isTicket, "text_ilike" where connection.isTicket:
       escapeValues(inPattern: arguments[1], isGlob: false)
@@ -101,7 +105,6 @@ extension StatementRewriter {
       edits.replace(call.token, with: RewriteFunctions.arrayContains)
       edits.replace(call.range.upperBound, with: ", \(probe.index))")
     case "sum", "avg", "total":
-      if call.name == "sum" { expectShort(first) }
       rewriteDecimalSum(call)
     case "min", "max":
       expect(.ordered, of: names.origin(of: first))

@@ -122,7 +122,10 @@ extension StatementRewriter {
   /// Whether the value is known to be a `ShortDecimal`.
   func isShort(_ value: Expression) -> Bool {
     if [.group, .prefix].contains(value.kind) { return isShort(value.children[0]) }
-    if value.kind == .literal { return Double(value.name).flatMap(ShortDecimal.init) != nil }
+    if value.kind == .literal {
+      return Double(value.name).flatMap(ShortDecimal.init) != nil
+        && DecimalDigits(value.name.utf8)?.digits.count ?? 0 <= 15
+    }
     let column = declaredColumns.column(at: names.origin(of: value), names)
     return column?.scale != nil && column?.mayBeLong == false
   }

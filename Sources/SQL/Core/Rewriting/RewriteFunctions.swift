@@ -299,8 +299,13 @@ enum RewriteFunctions {
       probe.types.formUnion(FieldScanner.type(startingWith: found[0]))
       guard probe.lookup != .document else { return }
       guard probe.lookup != .json else { return call.finish(.json(found)) }
-      let isRead = SQLValue.decoding(json: found) {
-        probe.longNumbers.read($0, from: found).map(call.finish) != nil
+      let isRead = SQLValue.decoding(json: found) { value in
+        if case .json = value, found[0] <= UInt8(ascii: "9"), probe.longNumbers != .rounded,
+          probe.uses.contains(.ordered)
+        {
+          return false
+        }
+        return probe.longNumbers.read(value, from: found).map(call.finish) != nil
       }
       guard !isRead else { return }
       try call.connection.reject(

@@ -207,10 +207,12 @@ package final class StatementRewriter {
       applyDecimalForm(of: expression)
     }
     if rewriteLongDecimal(expression) { return }
+    requireText(besideQuotedNumberIn: expression)
     switch expression.kind {
     case .column: noteReference(expression)
     case .cast: rewriteCast(expression)
     case .call: rewriteCall(expression)
+    case .prefix where expression.name == "-": expectShort(children[0])
     case .between: compare(children[0], with: Array(children[1...]), isOrdered: true)
     case .membership: rewriteMembership(expression)
     case .subquery: expression.query.map(requireOneRow)
@@ -238,14 +240,14 @@ package final class StatementRewriter {
       + "\(stream). Name the field in the subquery, as in SELECT o.*, u.\(name)."
   }
 
-  /// An ad-hoc statement fails only if its records show that the field is another stream's.
+  /// An ad-hoc statement can look at its records instead. See `CompiledStatement.checkGuesses`.
   private func checkGuessedFields() {
-    for (name, stream) in names.guessedFields where declaredColumns[name, in: stream] == nil {
-      if isAdHoc {
-        checks.guessedFields[name] = stream
-      } else if let column = tree.columns.first(where: { $0.name == name.asciiLowercased }) {
-        noteMistake(Self.explainGuess(of: name, in: stream), at: column)
+    for (name, stream) in names.guessedFields
+    where !isAdHoc && declaredColumns[name, in: stream] == nil {
+      guard let column = tree.columns.first(where: { $0.name == name.asciiLowercased }) else {
+        continue
       }
+      noteMistake(Self.explainGuess(of: name, in: stream), at: column)
     }
   }
 

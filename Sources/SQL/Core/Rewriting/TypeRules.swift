@@ -93,6 +93,25 @@ extension StatementRewriter {
       }
   }
 
+  /// PostgreSQL reads the '0' of `coalesce(total, '0')` as a number if `total` is one. Without a declared type, it
+  /// would stay text, so a number is an error there.
+  func requireText(besideQuotedNumberIn choice: Expression) {
+    let results = choice.name == "nullif" ? choice.children : ValueKinds.alternatives(of: choice)
+    let isSimpleCase = choice.kind == .conditional && tokens[choice.token + 1].syntax != "when"
+    let compared = choice.children.filter { child in
+      isSimpleCase && !results.contains { $0 === child }
+    }
+    for peers in [results, compared] where peers.count > 1 && checksTypes(of: peers) {
+      let hasQuotedNumber = peers.contains {
+        tokens[$0.token].kind == .string
+          && Array($0.name.utf8).withUnsafeBytes(JSONNumber.isSpelled)
+      }
+      for peer in peers where hasQuotedNumber && kinds[peer] == .unknown {
+        wrap(peer, in: RewriteFunctions.sameType, "''", label(peer).sqlLiteral)
+      }
+    }
+  }
+
   /// Makes it an error that a scalar subquery has several rows, unless it sorts or limits them.
   func requireOneRow(of query: Query) {
     guard connection.isExact, query.canHaveSeveralRows, query.selects[0].results.count == 1,

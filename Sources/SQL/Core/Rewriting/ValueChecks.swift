@@ -119,8 +119,6 @@ final class ValueChecks {
   var longNumbers: [String: LongNumbers] = [:]
   /// The field whose long number has failed the statement.
   var longField: (name: String, stream: String)?
-  /// See `NameResolver.guessedFields`.
-  var guessedFields: [String: String] = [:]
   private var fieldProbes: [[String]: ValueProbe] = [:]
 
   func addProbe(label: String, stream: String? = nil) -> ValueProbe? {

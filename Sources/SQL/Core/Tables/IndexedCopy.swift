@@ -250,7 +250,15 @@ final class IndexedCopy: RowSupply {
     case .offset: body(.integer(row.offset))
     default:
       let slot = plan.scanner.pointee.slots[plan.slotOfField[column - TableColumns.firstField]]
-      SQLValue.decoding(json: slot.value, mayBeLong: slot.longNumbers == .decimal, body)
+      // A decimal must find an equal number that the statement then rejects, instead of missing it.
+      let isRejected =
+        slot.value.count > 18
+        && plan.constraints.contains { $0.column == column && $0.comparison == .equal }
+        && SQLValue.decoding(json: slot.value) {
+          slot.longNumbers.read($0, from: slot.value) == nil
+        }
+      SQLValue.decoding(
+        json: slot.value, mayBeLong: slot.longNumbers == .decimal || isRejected, body)
     }
   }
 

@@ -65,8 +65,14 @@ enum JSONEachTable {
     }
     module.xEof = { JSONEachCursor.at($0).pointee.isAtEnd ? 1 : 0 }
     module.xColumn = { cursor, context, column in
-      JSONEachCursor.at(cursor).pointee.setResult(of: context, column: Column(rawValue: column))
-      return SQLITE_OK
+      let connection = SQLConnection.from(VirtualTable.owner(of: cursor?.pointee.pVtab))
+      do throws(SQLError) {
+        try JSONEachCursor.at(cursor).pointee.setResult(
+          of: context, column: Column(rawValue: column), on: connection)
+        return SQLITE_OK
+      } catch {
+        return connection.fail(error)
+      }
     }
   }
 
@@ -155,7 +161,9 @@ private struct JSONEachCursor {
     }
   }
 
-  func setResult(of context: OpaquePointer?, column: JSONEachTable.Column?) {
+  func setResult(
+    of context: OpaquePointer?, column: JSONEachTable.Column?, on connection: SQLConnection
+  ) throws(SQLError) {
     guard !isAtEnd else { return }
     let node = nodes[index]
     switch column {
@@ -166,7 +174,19 @@ private struct JSONEachCursor {
       JSONEscape.withUnescaped(name) { SQLValue.text($0).setResult(of: context) }
     case .value,
       .atom where JSONMembers(node.value) == nil:
-      SQLValue.decoding(json: node.value) { $0.setResult(of: context) }
+      let name = column == .atom ? "atom" : "value"
+      let isRead = SQLValue.decoding(json: node.value) { value in
+        guard node.value.count > 18, connection.isExact else {
+          value.setResult(of: context)
+          return true
+        }
+        let choice = connection.checks.longNumbers[name] ?? .rejected
+        return choice.read(value, from: node.value)?.setResult(of: context) != nil
+      }
+      guard !isRead else { return }
+      throw SQLError(
+        .failed,
+        "An element has more digits than 64 bits hold. " + LongNumbers.advice(about: name))
     case .type: SQLValue.text(JSONFunctions.typeName(of: node.value)).setResult(of: context)
     case .fullkey, .path:
       var text = path(of: column == .path ? max(node.parent, 0) : index)

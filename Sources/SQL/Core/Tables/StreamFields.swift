@@ -18,8 +18,8 @@ final class StreamFields: FieldPresence {
     of tree: SyntaxTree, source: StreamSource,
     open: @escaping (String) throws(SQLError) -> [DeclaredColumn]
   ) {
-    let unqualified = tree.columnTokens.filter { tree.text.syntax(at: $0 - 1) != "." }
-    names = Array(Set(unqualified.map { tree.tokens[$0].text }).prefix(SchemaDiscovery.fieldsMax))
+    names = Array(
+      Set(tree.columnTokens.map { tree.tokens[$0].text }).prefix(2 * SchemaDiscovery.fieldsMax))
     self.source = source
     self.open = open
   }

@@ -11,6 +11,9 @@ extension SchemaDiscovery {
     if message.hasSuffix("syntax error") || message.hasPrefix("unrecognized token") {
       return text.syntaxError(at: index ?? tokens.count)
     }
+    if message == "parser stack overflow" || message.hasPrefix("Expression tree is too large") {
+      return text.error(SQLText.nestedTooDeeply, at: index)
+    }
     if let name = message.removing(prefix: "no such function: ")
       ?? message.removing(prefix: "not authorized to use function: ")
     {
@@ -139,6 +142,12 @@ extension SQLText {
     if let hint = dialectHint(at: index) { return hint }
     if !isAfterUserText(index), Self.reservedFieldNames.contains(syntax(at: index)) {
       let name = tokens[index].text
+      if index > 0, endsOperand(index - 1),
+        syntax(at: index - 1) != "*" || syntax(at: index - 2) == "("
+      {
+        return
+          "Check the order of the clauses, and whether a parenthesis or END is missing before it."
+      }
       return "If \(name) is the name of a field, write \(name.sqlQuoted)."
     }
     // A misspelled keyword is often read as an alias, so that the error is at the next token.
