@@ -38,12 +38,13 @@ def test_long_numbers_are_exact_or_an_error(server, name):
             values = [compute(x) for x in left]
             condition = f"{value} {sign} {bound}"
             matches = [n for n, x in enumerate(values) if test(x, decimal.Decimal(bound))]
+            pairs = sum(test(x, y) for x in left for y in right)
             sql, expected = rng.choice([
                 (f"SELECT {value} FROM A", values), (f"SELECT _offset FROM A WHERE {condition}", matches),
                 (f"SELECT {value} AS v FROM A ORDER BY v", sorted(values)),
                 (f"SELECT sum({value}) FROM A", [sum(values)]), (f"SELECT max({value}) FROM A", [max(values)]),
                 (f"SELECT count(DISTINCT {value}) FROM A", [len(set(values))]),
-                (f"SELECT count(*) FROM A a JOIN B b ON a.x {sign} b.x", [sum(test(x, y) for x in left for y in right)])])
+                (f"SELECT count(*) FROM A a JOIN B b ON a.x {sign} b.x", [pairs])])
             sql = sql.replace("FROM A", f'FROM "{name}.a"').replace("JOIN B", f'JOIN "{name}.b"')
             response = server.request("POST", "/v1/sql", {"sql": sql})
             assert response.status == 200 or "digits" in response.json["detail"], (sql, response)

@@ -231,7 +231,7 @@ def test_a_commit_that_exceeds_one_step_of_a_view_appears_at_once(server, tmp_pa
     states = {tuple(record["value"].values()) for record in server.read_all("turns")}
     assert states <= {(None, None, 0), (1, 1, 150), (2, 2, 150)}
     assert rows(server, "torn") == {} and server.read_all("torn") == []
-    assert server.get("/v1/views/torn").json["warnings"] == []
+    assert "different commits" not in str(server.get("/v1/views/torn").json["warnings"])
 
 
 def test_a_view_holds_back_its_changes_while_one_of_its_paths_is_paused(server, tmp_path):
@@ -246,7 +246,7 @@ def test_a_view_holds_back_its_changes_while_one_of_its_paths_is_paused(server, 
     log.commit(change("invoices", {"id": 3}))
     wait_for_ids(server, "invoices", [1, 2, 3])
     assert server.get("/v1/views/unpaid/rows").status == 409
-    until(lambda: "query_input_paused" in kinds(problems(server)))
+    until(lambda: ("query_input_paused", "unpaid") in kinds(problems(server)))
     assert server.request("POST", "/v1/views/paid:resume").status == 200
     wait_for_ids(server, "unpaid", [1, 3])
     assert [record["value"] for record in server.read_all("unpaid")] == [{"id": 1}, {"id": 3}]

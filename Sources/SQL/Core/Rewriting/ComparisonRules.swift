@@ -287,8 +287,16 @@ extension StatementRewriter {
   }
 
   func expect(_ use: ValueProbe.Use, of origin: NameResolver.Origin) {
-    // Only these have a free probe, and can hold a number beyond 64 bits unnoticed.
-    if use == .ordered, let value = origin.expression, rewriteLookup(value) == nil { return }
+    // Only fields and lookups have a free probe, and can hold a number beyond 64 bits unnoticed.
+    if use == .ordered, case .expressions(let arms) = origin,
+      arms.count > 1 || rewriteLookup(arms[0]) == nil
+    {
+      for value in arms.count > 1 ? arms : ValueKinds.alternatives(of: arms[0])
+      where orderedValues.insert(ObjectIdentifier(value)).inserted {
+        expect(use, of: names.origin(of: value))
+      }
+      return
+    }
     if kinds[origin] == .unknown { probe(for: origin)?.uses.insert(use) }
   }
 

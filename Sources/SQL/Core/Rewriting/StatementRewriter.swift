@@ -29,6 +29,8 @@ package final class StatementRewriter {
   private(set) var hasCollatedResult = false
   /// The expressions that a rule has given a collation.
   var collated: Set<ObjectIdentifier> = []
+  /// The expressions that `expect` has followed because they are ordered.
+  var orderedValues: Set<ObjectIdentifier> = []
   /// The subqueries that must not be merged into the statement that reads them.
   var materialized: Set<ObjectIdentifier> = []
   /// The sources whose estimated size has been raised.

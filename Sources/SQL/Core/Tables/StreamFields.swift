@@ -26,15 +26,15 @@ final class StreamFields: FieldPresence {
 
   func has(_ field: String, in stream: String) throws(SQLError) -> Bool? {
     guard let slot = names.firstIndex(of: field) else { return nil }
+    // Compilation reports the error, with its position.
+    guard searches[stream] != nil || searches.count < CompiledStatement.streamsMax,
+      let declared = try? open(stream)
+    else { return nil }
+    if declared.contains(where: { $0.name == field }) { return true }
     if searches[stream] == nil {
-      // Compilation reports the error, with its position.
-      guard searches.count < CompiledStatement.streamsMax, (try? open(stream)) != nil else {
-        return nil
-      }
       searches[stream] = Search(
         records: source.scanAll(stream), scanner: FieldScanner(names: names))
     }
-    if try open(stream).contains(where: { $0.name == field }) { return true }
     guard var search = searches[stream] else { return nil }
     defer { searches[stream] = search }
     while search.scanner.slots[slot].types.isEmpty, let rows = try search.records?.nextRows() {
