@@ -93,7 +93,11 @@ final class StatementRun {
       encoder.noteBooleans()
       return statement.takeObservations()
     } catch {
-      if error.kind == .invalid, let cause = longFields.last?.cause { throw cause }
+      if [.invalid, .failed].contains(error.kind), connection.checks.longField == nil,
+        let cause = longFields.last?.cause, error != cause
+      {
+        throw SQLError(.failed, "\(cause.message) With all digits: \(error.message)")
+      }
       guard error == .interrupted else { throw error }
       throw SQLError(
         .limitExceeded,
