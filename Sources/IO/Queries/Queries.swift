@@ -360,21 +360,22 @@ package final class Queries: Sendable {
     executor.run { [self] in
       UpstreamWait(for: upstream, self, on: executor) {
         clock.monotonic < deadline
-      } reply: { [placement] outcome in
+      } reply: { [placement, engine] outcome in
         guard !outcome.isTimedOut else {
           let reason =
             "A query or view that feeds this view did not catch up within "
             + "\(DurationText.format(limit)). Check their states and lags."
           return reply(.failure(.unavailable(reason)))
         }
-        guard !failsOnBacklog || !outcome.hasBacklog && !outcome.hasDeletedInput else {
+        guard !failsOnBacklog || !outcome.isBlocked else {
           let cause =
             outcome.hasDeletedInput ? "lost its input stream" : "stopped with unprocessed records"
           return reply(
             .failure(
               .stopped("A query or view that feeds this view has \(cause). See /v1/problems.")))
         }
-        placement.rows(of: view, request, isFresh: true, on: executor) { result in
+        let isHeldBack = outcome.isBlocked && engine.waitsForMarks(view)
+        placement.rows(of: view, request, isFresh: !isHeldBack, on: executor) { result in
           guard case .success(var page) = result else { return reply(result) }
           page.hasStoppedUpstream = outcome.hasStoppedQuery
           reply(.success(page))

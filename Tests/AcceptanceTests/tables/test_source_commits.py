@@ -234,22 +234,34 @@ def test_a_commit_that_exceeds_one_step_of_a_view_appears_at_once(server, tmp_pa
     assert "different commits" not in str(server.get("/v1/views/torn").json["warnings"])
 
 
-def test_a_view_holds_back_its_changes_while_one_of_its_paths_is_paused(server, tmp_path):
+def test_a_view_holds_back_its_changes_while_one_of_its_paths_is_stopped(server, tmp_path):
     log = capture(server, tmp_path, "invoices", "payments", table=True)
-    create(server, "views", "paid", "SELECT id, sum(cents) AS cents FROM payments GROUP BY id")
+    create(server, "views", "sums", "SELECT id, sum(cents) AS cents FROM payments GROUP BY id")
+    create(server, "views", "paid", "SELECT id FROM sums WHERE cents > 0")
     create(server, "views", "unpaid", "SELECT i.id FROM invoices i LEFT JOIN paid p ON p.id = i.id WHERE p.id IS NULL")
+    create(server, "views", "count", "SELECT count(*) AS n FROM unpaid")
     log.commit(change("invoices", {"id": 1}))
     wait_for_ids(server, "unpaid", [1])
-    assert server.request("POST", "/v1/views/paid:pause").status == 200
-    wait_for(server, "/v1/views/paid", lambda view: view["state"] == "paused")
-    log.commit(change("invoices", {"id": 2}), change("payments", {"id": 2, "cents": 5}))
-    log.commit(change("invoices", {"id": 3}))
-    wait_for_ids(server, "invoices", [1, 2, 3])
-    assert server.get("/v1/views/unpaid/rows").status == 409
-    until(lambda: ("query_input_paused", "unpaid") in kinds(problems(server)))
-    assert server.request("POST", "/v1/views/paid:resume").status == 200
+
+    def commit_a_paid_and_an_unpaid_invoice(first):
+        log.commit(change("invoices", {"id": first}), change("payments", {"id": first, "cents": 5}))
+        log.commit(change("invoices", {"id": first + 1}))
+        wait_for_ids(server, "invoices", list(range(1, first + 2)))
+        assert [server.get(f"/v1/views/{view}/rows").status for view in ("unpaid", "count")] == [409, 409]
+
+    assert server.request("POST", "/v1/views/sums:pause").status == 200
+    wait_for(server, "/v1/views/sums", lambda view: view["state"] == "paused")
+    commit_a_paid_and_an_unpaid_invoice(2)
+    until(lambda: ("query_input_paused", "paid") in kinds(problems(server)))
+    assert server.request("POST", "/v1/views/sums:resume").status == 200
     wait_for_ids(server, "unpaid", [1, 3])
-    assert [record["value"] for record in server.read_all("unpaid")] == [{"id": 1}, {"id": 3}]
+
+    assert server.request("DELETE", "/v1/views/sums?force=true").status == 204
+    commit_a_paid_and_an_unpaid_invoice(4)
+    create(server, "views", "sums", "SELECT id, sum(cents) AS cents FROM payments GROUP BY id")
+    assert server.request("POST", "/v1/views/paid:reset?force=true").status == 200
+    wait_for_ids(server, "unpaid", [1, 3, 5])
+    assert [record["value"] for record in server.read_all("unpaid")] == [{"id": 1}, {"id": 3}, {"id": 5}]
 
 
 def test_a_view_of_transfers_never_shows_another_total(server, tmp_path):

@@ -31,6 +31,8 @@ final class ViewTable: RowTable {
   private var pinnedAt: [Offset]?
   private var positions: [Int: Position] = [:]
   private var isReleased = false
+  /// Set if `pin` has read every row, so that the scans do not depend on the view any more.
+  private var allRows: ViewRows?
   /// The rows that replace pinned ones, by their keys. An empty row removes its key.
   private var changes: [ByteBuffer: ByteBuffer] = [:]
   private lazy var changedKeys = changes.keys.sorted { $0.precedes($1) }
@@ -49,7 +51,10 @@ final class ViewTable: RowTable {
 
   /// Replies with the offsets of the changes that the pinned rows include.
   func pin(reply: @escaping (Result<[Offset], Problem>) -> Void) {
-    readPinned(.key(ByteBuffer(string: "[]"))) { reply($0.map(\.offsets)) }
+    readPinned(.page(after: nil, rowsMax: 100, bytesMax: 16 << 10)) { [self] result in
+      if case .success(let page) = result, !page.hasMore { allRows = page }
+      reply(result.map(\.offsets))
+    }
   }
 
   /// Applies changes that follow the pinned rows. Call it before the first scan.
@@ -105,6 +110,10 @@ final class ViewTable: RowTable {
   private func readPinned(
     _ selection: RowsRequest.Selection, reply: @escaping (Result<ViewRows, Problem>) -> Void
   ) {
+    if var page = allRows {
+      if case .key(let key) = selection { page.rows.removeAll { $0.key != key } }
+      return reply(.success(page))
+    }
     reader.read(RowsRequest(selection, snapshot: snapshot), fresh: fresh && pinnedAt == nil) {
       [self] result in
       // A read that waited for the view pins its commit only now.

@@ -14,6 +14,8 @@ final class UpstreamWait {
     /// Whether a query will never process the records of a stream with its input's name, because that was deleted.
     var hasDeletedInput = false
     var isTimedOut = false
+
+    var isBlocked: Bool { hasBacklog || hasDeletedInput }
   }
 
   private let queries: Queries
@@ -65,6 +67,7 @@ final class UpstreamWait {
         let isStopped =
           current.spec.isPaused && summary?.isLoading == false || summary?.state == .failed
           || summary?.state == .backoff && delay > .milliseconds(50)
+          || !hasCaughtUp && outcome.isBlocked && queries.engine.waitsForMarks(current)
         guard let summary, hasCaughtUp || isStopped else {
           return retry(after: delay) { [self] in
             poll(query, until: tails, delay: min(delay * 1.5, .milliseconds(100)))

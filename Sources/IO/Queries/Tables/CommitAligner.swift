@@ -81,7 +81,10 @@ final class CommitAligner {
     queries.positions(
       of: view, on: executor,
       reply: executor.confine { [self] (summary: QuerySummary?) in
-        let commits = summary?.commits ?? []
+        let hasInputs = view.currentInputs.allSatisfy {
+          queries.engine.stream(of: $0.stream) != nil
+        }
+        let commits = hasInputs ? summary?.commits ?? [] : []
         if let commit = commits.last(where: { compare($0, by: ==) }) {
           var mark = mark
           mark.ends[stream.incarnation] = [commit.changes]
@@ -89,7 +92,7 @@ final class CommitAligner {
         }
         // The view has restarted or was rebuilt since the mark was set.
         if let latest = commits.last, !compare(latest, by: <=) { return skip(mark, attempt) }
-        let isStopped = summary?.state.isStale == true
+        let isStopped = summary?.state.isStale == true || !hasInputs
         guard !isStopped || self.view != nil else {
           return attempt.reply(.waiting(isStopped: true))
         }

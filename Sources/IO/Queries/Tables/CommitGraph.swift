@@ -20,7 +20,11 @@ struct CommitGraph {
       if let known = isFed.updateValue(isFed[use.incarnation] ?? false, forKey: use.incarnation) {
         return known
       }
-      guard let stream = engine.stream(of: use) else { return false }
+      // A deleted stream may have come from the source, so the views over it must hold their readers back.
+      guard let stream = engine.stream(of: use) else {
+        isFed[use.incarnation] = true
+        return true
+      }
       if let view = stream.view {
         let settings = view.spec.settings
         guard view.publishesCommits, settings["refresh"] == nil, settings["join"] == nil,
@@ -48,6 +52,12 @@ struct CommitGraph {
 }
 
 extension Engine {
+  /// Whether the view publishes nothing while a view that it reads, directly or not, is stopped.
+  func waitsForMarks(_ view: ContinuousQuery) -> Bool {
+    let inputs = view.currentInputs.compactMap { stream(of: $0.stream) }
+    return view.publishesCommits && CommitGraph(of: inputs, self)?.hasSeveralPaths == true
+  }
+
   /// The source connectors that write the stream.
   func sources(of stream: Stream) -> [Connector] {
     connectors(that: .write, stream).filter { $0.isSource && $0.spec.streams.contains(stream.use) }
