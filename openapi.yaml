@@ -7877,6 +7877,10 @@ components:
               delay:
                 description: The delay before redelivery, at most 7d. It overrides the subscription's `backoff`.
                 $ref: "#/components/schemas/DurationOrZero"
+              reason:
+                description: If this is the last allowed failure, the dead letter's reason is `max_deliveries`, a colon and this text.
+                type: string
+                maxLength: 255
         extend:
           type: array
           maxItems: 10000

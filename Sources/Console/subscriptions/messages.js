@@ -237,7 +237,7 @@ export function deadLettersPanel(subscription, signal, refreshStatus) {
         title: "Reason",
         grow: true,
         cell: row =>
-          h("span", { title: row.reason }, row.reason === "max_deliveries" ? "Too many failed deliveries" : row.reason),
+          h("span", { title: row.reason }, row.reason.replace(/^max_deliveries/, "Too many failed deliveries")),
       },
       { title: "Deliveries", numeric: true, secondary: true, cell: row => row.deliveries },
       canResend(subscription) && {

@@ -7,9 +7,12 @@ package struct Settlement: Sendable, Equatable {
     package var id: AckID
     /// Overrides the subscription's backoff.
     package var delay: Duration?
-    package init(_ id: AckID, delay: Duration? = nil) {
+    /// Becomes part of the dead letter's reason if this failure is the last one. It is not stored otherwise.
+    package var reason: String
+    package init(_ id: AckID, delay: Duration? = nil, reason: String = "") {
       self.id = id
       self.delay = delay
+      self.reason = reason
     }
   }
   package struct Extension: Sendable, Equatable {

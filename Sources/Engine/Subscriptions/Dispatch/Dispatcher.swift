@@ -374,7 +374,7 @@ struct Dispatcher {
     }
     for (index, nak) in request.nak.enumerated() {
       guard let record = leasedRecord(nak.id) else { continue }
-      fail(record, .failed(delay: nak.delay?.nanoseconds), now)
+      fail(record, .failed(delay: nak.delay?.nanoseconds), now, reason: nak.reason)
       statuses[request.ack.count + index] = .ok
     }
     return statuses
@@ -493,7 +493,9 @@ struct Dispatcher {
   }
 
   /// Ends the delivery of one record, and revokes the later records of its key without counting a failure for them.
-  private mutating func fail(_ record: RecordRef, _ failure: Failure, _ now: Instants) {
+  private mutating func fail(
+    _ record: RecordRef, _ failure: Failure, _ now: Instants, reason: String = ""
+  ) {
     scheduler.steps &+= 1
     removeFromLease(record)
     var slot = scheduler[record]
@@ -502,7 +504,8 @@ struct Dispatcher {
       if slot.failures < .max { slot.failures += 1 }
       if let max = policy.maxDeliveries, Int(slot.failures) >= max {
         scheduler[record] = slot
-        markUndeliverable(record, reason: Self.tooManyDeliveries, now)
+        let text = Self.tooManyDeliveries + (reason.isEmpty ? "" : ": " + reason)
+        markUndeliverable(record, reason: DeadLetter.shortened(text), now)
         return revoke(scheduler.requeue(after: record), in: record.cursorIndex, failure, now)
       }
     case .unattributed:

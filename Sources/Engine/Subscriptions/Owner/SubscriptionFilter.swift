@@ -11,21 +11,18 @@ struct Evaluation {
   /// The approximate size in memory.
   let byteCount: Int
 
-  /// The length limit of a dead letter's reason, in Unicode scalars.
-  private static let reasonLengthMax = 255
-
   init(_ spec: FilterSpec, from start: Offset, _ result: FilterResult) {
     self.spec = spec
     range = start..<result.end
     matches = result.matches
     failures = result.failures.map { failure in
-      let reason = (DeadLetter.filterErrorPrefix + failure.message).unicodeScalars.prefix(
-        Self.reasonLengthMax)
-      return FilterResult.Failure(offset: failure.offset, message: String(reason))
+      FilterResult.Failure(
+        offset: failure.offset,
+        message: DeadLetter.shortened(DeadLetter.filterErrorPrefix + failure.message))
     }
     byteCount =
       matches.reduce(0) { $0 + MemoryLayout.stride(ofValue: $1) + ($1.value?.readableBytes ?? 0) }
-      + failures.count * Self.reasonLengthMax
+      + failures.count * DeadLetter.reasonLengthMax
   }
 
   func matches(in offsets: Range<Offset>) -> ArraySlice<FilterResult.Match> {
@@ -153,6 +150,13 @@ package final class SubscriptionFilter {
 
 extension DeadLetter {
   fileprivate static let filterErrorPrefix = "filter_error: "
+
+  /// In Unicode scalars.
+  fileprivate static let reasonLengthMax = 255
+
+  static func shortened(_ reason: String) -> String {
+    String(reason.unicodeScalars.prefix(reasonLengthMax))
+  }
 
   /// Whether the filter raised an error, so that the record may not have been meant for this subscription.
   package var isFilterError: Bool { reason.hasPrefix(Self.filterErrorPrefix) }

@@ -92,14 +92,14 @@ struct SettlementParser {
   private mutating func readEntries(
     _ list: UnsafeRawBufferPointer, _ name: String
   ) throws(Problem) {
-    let detail = name == "nak" ? "delay" : name == "extend" ? "by" : "reason"
+    let details = name == "nak" ? ["delay", "reason"] : name == "extend" ? ["by"] : ["reason"]
     var index = 0
     let isArray = try JSONScanner.forEachElement(in: list) { range throws(Problem) in
       try count()
       let pointer = "/\(name)/\(index)"
       let entry = UnsafeRawBufferPointer(rebasing: list[range])
-      let (id, text) = try readEntry(entry, detail, at: pointer)
-      try add(id, text, to: name, at: "\(pointer)/\(detail)")
+      let (id, texts) = try readEntry(entry, details, at: pointer)
+      try add(id, texts, to: name, at: pointer)
       index += 1
       return true
     }
@@ -107,10 +107,10 @@ struct SettlementParser {
   }
 
   private func readEntry(
-    _ entry: UnsafeRawBufferPointer, _ detail: String, at pointer: String
-  ) throws(Problem) -> (AckID, String?) {
+    _ entry: UnsafeRawBufferPointer, _ details: [String], at pointer: String
+  ) throws(Problem) -> (AckID, [String: String]) {
     var id: AckID?
-    var text: String?
+    var texts: [String: String] = [:]
     let isObject = try JSONScanner.forEachMember(in: entry) { name, range throws(Problem) in
       let value = UnsafeRawBufferPointer(rebasing: entry[range])
       let memberPointer = JSONFields.pointer(pointer, name)
@@ -119,14 +119,14 @@ struct SettlementParser {
         guard id == nil else { throw JSONFields.duplicate(memberPointer) }
         guard let read = ackID(value) else { throw Self.invalidID(value, memberPointer) }
         id = read
-      case detail:
-        guard text == nil else { throw JSONFields.duplicate(memberPointer) }
+      case _ where details.contains(name):
+        guard texts[name] == nil else { throw JSONFields.duplicate(memberPointer) }
         guard value[0] == UInt8(ascii: "\"") else {
           throw JSONFields.wrongType(
             memberPointer, "a string", isNull: value[0] == UInt8(ascii: "n"))
         }
-        text = String(decoding: JSONScanner.unescaped(value), as: UTF8.self)
-      default: throw JSONFields.unknown(memberPointer, known: ["ack_id", detail])
+        texts[name] = String(decoding: JSONScanner.unescaped(value), as: UTF8.self)
+      default: throw JSONFields.unknown(memberPointer, known: ["ack_id"] + details)
       }
       return true
     }
@@ -134,7 +134,7 @@ struct SettlementParser {
       throw JSONFields.wrongType(pointer, "an object such as {\"ack_id\":\"a…\"}")
     }
     guard let id else { throw Self.missing("\(pointer)/ack_id") }
-    return (id, text)
+    return (id, texts)
   }
 
   private static func missing(_ pointer: String) -> Problem {
@@ -142,26 +142,24 @@ struct SettlementParser {
   }
 
   private mutating func add(
-    _ id: AckID, _ text: String?, to list: String, at pointer: String
+    _ id: AckID, _ texts: [String: String], to list: String, at pointer: String
   ) throws(Problem) {
+    let reason = texts["reason"] ?? ""
+    guard reason.unicodeScalars.count <= Self.reasonCharactersMax else {
+      throw JSONFields.badValue(
+        "\(pointer)/reason", "a reason can have at most \(Self.reasonCharactersMax) characters.")
+    }
     switch list {
     case "nak":
-      let delay = try text.map { text throws(Problem) in
-        try JSONFields.duration(.string(text), at: pointer, in: Self.delay)
+      let delay = try texts["delay"].map { text throws(Problem) in
+        try JSONFields.duration(.string(text), at: "\(pointer)/delay", in: Self.delay)
       }
-      settlement.nak.append(Settlement.Nak(id, delay: delay))
+      settlement.nak.append(Settlement.Nak(id, delay: delay, reason: reason))
     case "extend":
-      guard let text else { throw Self.missing(pointer) }
-      let by = try JSONFields.duration(.string(text), at: pointer, in: Self.extensions)
+      guard let text = texts["by"] else { throw Self.missing("\(pointer)/by") }
+      let by = try JSONFields.duration(.string(text), at: "\(pointer)/by", in: Self.extensions)
       settlement.extend.append(Settlement.Extension(id, by: by))
-    default:
-      let reason = text ?? ""
-      guard reason.unicodeScalars.count <= Self.reasonCharactersMax else {
-        throw JSONFields.badValue(
-          pointer, "a reason can have at most \(Self.reasonCharactersMax) characters.")
-      }
-      settlement.term.append(Settlement.Term(id, reason: reason))
+    default: settlement.term.append(Settlement.Term(id, reason: reason))
     }
   }
-
 }
