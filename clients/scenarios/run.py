@@ -12,6 +12,7 @@ import contextlib
 import json
 import pathlib
 import random
+import re
 import shutil
 import subprocess
 import sys
@@ -214,6 +215,8 @@ class Stage:
     def prepare(self) -> None:
         self.ask("PUT", "/v1/streams/s", {"shards": self.scenario.get("shards", 1)})
         if "subscription" in self.scenario:
+            if "dead_letter" in self.scenario["subscription"]:
+                self.ask("PUT", f"/v1/streams/{self.scenario['subscription']['dead_letter']['stream']}", {})
             self.ask("PUT", "/v1/subscriptions/w", {"stream": "s", **self.scenario["subscription"]})
         if "token" in self.scenario:
             self.admin = self.ask("PUT", "/v1/tokens/admin", {"scopes": ["admin"]})["secret"]
@@ -284,6 +287,8 @@ class Stage:
         elif "result" in step:
             end = parts[step["result"]].end or {}
             self.want(step["has"].items() <= end.items(), "unexpected result", end)
+        elif "dead_letters" in step:
+            self.check_dead_letters(step["dead_letters"])
         elif "memory" in step:
             seen = parts[step["memory"]].memory
             if len(seen) < 2 or max(seen) - seen[0] > step["grows_at_most"]:
@@ -329,8 +334,8 @@ class Stage:
                 raise Broken(f"record {number} was not stored within {PATIENCE} s")
             time.sleep(0.02)
 
-    def records(self) -> Iterator[dict[str, typing.Any]]:
-        path = "/v1/streams/s/records?limit=10000&max_bytes=8388608"
+    def records(self, stream: str = "s") -> Iterator[dict[str, typing.Any]]:
+        path = f"/v1/streams/{stream}/records?limit=10000&max_bytes=8388608"
         page = self.ask("GET", path)
         while True:
             yield from page["records"]
@@ -355,6 +360,14 @@ class Stage:
         self.want(len(acknowledged) == len(set(acknowledged)), "acknowledged more than once", acknowledged)
         self.want(set(acknowledged) <= set(numbers), "acknowledged but lost", set(acknowledged) - set(numbers))
         self.want(not set(refused) & set(numbers), "rejected but stored", set(refused) & set(numbers))
+
+    def check_dead_letters(self, patterns: dict[str, str]) -> None:
+        records = self.records(self.scenario["subscription"]["dead_letter"]["stream"])
+        reasons = {str(record["value"]["n"]): record["headers"]["millrace-reason"] for record in records}
+        self.want(reasons.keys() == patterns.keys(), "the wrong records were dead-lettered", reasons)
+        for number, reason in reasons.items():
+            is_expected = re.fullmatch(f"max_deliveries: (?:{patterns[number]})", reason) is not None
+            self.want(is_expected, f"unexpected reason for record {number}", repr(reason))
 
     def check_read(self, read: list[tuple[int, int, int]], step: dict[str, typing.Any]) -> None:
         first = step.get("from", 0)

@@ -683,13 +683,15 @@ export type ReadOptions = {
 };
 /**
  * A record that is leased to a consumer, which extends the lease until the message is settled. The three functions
- * resolve when the settlement is durable. They resolve to false if the delivery had already ended.
+ * resolve when the settlement is durable. They resolve to false if the delivery had already ended. A dead letter
+ * has the `reason` of `term`, or of the `nak` of its last allowed delivery, cut to 255 characters in all.
  */
 export type Message<T = any> = StreamRecord<T> & {
     delivery: number;
     ack: () => Promise<boolean>;
     nak: (options?: {
         delayMs?: number;
+        reason?: string;
     }) => Promise<boolean>;
     term: (reason?: string) => Promise<boolean>;
 };

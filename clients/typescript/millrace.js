@@ -1280,12 +1280,13 @@ export function follow(ticket, { timeoutMs, liveConnections, onWarning, ...optio
 
 /**
  * A record that is leased to a consumer, which extends the lease until the message is settled. The three functions
- * resolve when the settlement is durable. They resolve to false if the delivery had already ended.
+ * resolve when the settlement is durable. They resolve to false if the delivery had already ended. A dead letter
+ * has the `reason` of `term`, or of the `nak` of its last allowed delivery, cut to 255 characters in all.
  * @template [T=any]
  * @typedef {StreamRecord<T> & {
  *   delivery: number,
  *   ack: () => Promise<boolean>,
- *   nak: (options?: {delayMs?: number}) => Promise<boolean>,
+ *   nak: (options?: {delayMs?: number, reason?: string}) => Promise<boolean>,
  *   term: (reason?: string) => Promise<boolean>,
  * }} Message
  */
@@ -1310,6 +1311,38 @@ export function follow(ticket, { timeoutMs, liveConnections, onWarning, ...optio
 
 /** The order in which the server returns the results. */
 const VERBS = ["ack", "nak", "extend", "term"];
+const REASON_CHARACTERS_MAX = 255;
+
+/**
+ * Returns the reason of a `nak` or `term` as the server accepts it. A longer text or an unpaired surrogate would make
+ * the server reject the other settlements of the request too.
+ * @param {string | undefined} reason
+ */
+function settlementReason(reason) {
+  checkOptional("string", { reason });
+  const characters = [...(reason ?? "").slice(0, 2 * REASON_CHARACTERS_MAX)].slice(0, REASON_CHARACTERS_MAX);
+  return new TextDecoder().decode(utf8(characters.join(""))) || undefined;
+}
+
+/**
+ * Describes any value that a handler has thrown, and never throws. `reason` has its type and message on one line.
+ * `details` is for the log, and has the stack trace if there is one.
+ * @param {any} error
+ * @returns {{reason: string, details: string}}
+ */
+function describeFailure(error) {
+  /** @type {string} */
+  let reason = typeof error;
+  try {
+    // A subclass inherits the name "Error" unless it sets its own.
+    if (error instanceof Error) reason = String((error.name === "Error" && error.constructor.name) || error.name);
+    const text = String(error?.message ?? error).replace(/\s+/g, " ").trim();
+    if (text) reason += `: ${text}`;
+    return { reason, details: String(error?.stack ?? reason) };
+  } catch {
+    return { reason, details: reason };
+  }
+}
 
 /**
  * Receives the messages of a subscription, either with `run` or with `for await`, and only once. Create it with
@@ -1378,9 +1411,9 @@ export class Consumer {
         if (this.#held.has(lease)) lease.message.ack();
       } catch (error) {
         const { shard, offset } = lease.message;
-        const text = error instanceof Error ? error.stack : typeof error === "string" ? error : typeof error;
-        this.#transport.warn(`The handler failed for offset ${offset} of shard ${shard}: ${text}`);
-        if (this.#held.has(lease)) lease.message.nak();
+        const { reason, details } = describeFailure(error);
+        this.#transport.warn(`The handler failed for offset ${offset} of shard ${shard}: ${details}`);
+        if (this.#held.has(lease)) lease.message.nak({ reason });
       }
       busy.delete(lease.group);
       this.#changed.notify();
@@ -1508,17 +1541,13 @@ export class Consumer {
       ...decodeRecord(record),
       delivery,
       ack: () => settle("ack", id),
-      nak({ delayMs, ...unknown } = {}) {
+      nak({ delayMs, reason, ...unknown } = {}) {
         rejectUnknown(unknown);
         checkNumber("delayMs", delayMs ?? 0, 0, 7 * UNITS_MS.d);
-        return settle("nak", { ack_id: id, delay: delayMs === undefined ? undefined : `${Math.round(delayMs)}ms` });
+        const delay = delayMs === undefined ? undefined : `${Math.round(delayMs)}ms`;
+        return settle("nak", { ack_id: id, delay, reason: settlementReason(reason) });
       },
-      term(reason) {
-        checkOptional("string", { reason });
-        // An unpaired surrogate would make the server reject the other settlements of the request too.
-        const text = new TextDecoder().decode(utf8(reason?.slice(0, 255) ?? ""));
-        return settle("term", { ack_id: id, reason: text || undefined });
-      },
+      term: reason => settle("term", { ack_id: id, reason: settlementReason(reason) }),
     };
     const receivedAt = now();
     const [extendAt, expiresAt] = [receivedAt + this.#leaseMs / 3, receivedAt + this.#leaseMs];

@@ -20,7 +20,7 @@ from conda import install  # noqa: E402
 CLIENT = ROOT / "clients/erlang"
 # What depends on the client most. The others are played by `make test-long`.
 QUICK = ("produce", "killed", "resume", "workers", "drain", "revoked", "bad-records", "abandoned", "token-function",
-         "mistakes", "late-columns")
+         "mistakes", "late-columns", "failure-reason")
 pytestmark = [pytest.mark.single, pytest.mark.xdist_group("erlang"), pytest.mark.tools("rebar3")]
 
 

@@ -16,7 +16,7 @@ from run import play, scenarios  # noqa: E402
 from conda import install  # noqa: E402
 
 QUICK = ("produce", "resume", "redelivery", "drain", "bad-records", "abandoned", "token-function", "mistakes",
-         "late-columns")
+         "late-columns", "failure-reason")
 """The long suite plays the other scenarios too."""
 pytestmark = pytest.mark.single
 

@@ -170,12 +170,15 @@ play(<<"consume">>, #{<<"as">> := As, <<"subscription">> := Subscription} = Comm
     Wanted = maps:get(<<"records">>, Command, infinity),
     Busy = ms(maps:get(<<"busy">>, Command, 0)),
     Fail = maps:get(<<"fail">>, Command, infinity),
+    Raises = maps:from_list([
+        {binary_to_integer(N), How} || {N, How} <- maps:to_list(maps:get(<<"raises">>, Command, #{}))]),
     {Running, Undecodable} = {atomics:new(1, []), atomics:new(1, [])},
     Levels = ets:new(levels, [public, ordered_set]),
     Handle = fun
         (#{value := #{<<"big">> := {json, <<"1e999">>}}}) ->
             ok = atomics:add(Undecodable, 1, 1),
             ack;
+        (#{value := #{<<"n">> := N}}) when is_map_key(N, Raises) -> fail(map_get(N, Raises));
         (#{value := #{<<"n">> := N}, delivery := 1}) when is_integer(Fail), N rem Fail =:= 0 ->
             case Command of
                 #{<<"fail_by">> := <<"cancel">>} -> exit_through_link();
@@ -200,6 +203,14 @@ play(<<"consume">>, #{<<"as">> := As, <<"subscription">> := Subscription} = Comm
     until_handled(#{}, Wanted),
     ok = millrace:stop(Name),
     #{concurrent => ets:info(Levels, size), undecodable => atomics:get(Undecodable, 1)}.
+
+fail(<<"plain">>) -> error(<<"no such job">>);
+fail(<<"long">>) -> error(<<"first\nsecond ", (binary:copy(<<"é"/utf8>>, 1000))/binary>>);
+fail(<<"invalid-text">>) -> error({<<255, 254>>, [16#D800]});
+fail(<<"unprintable">>) -> error(lists:foldl(fun(N, Inner) -> {N, Inner} end, none, lists:seq(1, 200)));
+fail(<<"indirect">>) ->
+    _ = spawn_link(fun() -> fail(<<"plain">>) end),
+    timer:sleep(infinity).
 
 one_by_one(_, _, _, []) -> #{};
 one_by_one(As, Stream, Command, [N | Rest]) ->

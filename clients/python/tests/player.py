@@ -205,6 +205,21 @@ async def read(command: Command) -> dict[str, Any]:
 consumers: dict[str, millrace.Consumer] = {}
 
 
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError("this exception has no text")
+
+
+def fail(message: millrace.Message, how: str) -> None:
+    if how == "indirect":
+        message.nak(reason="no such job")
+    elif how == "unprintable":
+        raise Unprintable
+    else:
+        texts = {"plain": "no such job", "long": "first\nsecond " + "🌊" * 1000, "invalid-text": "\ud800"}
+        raise ValueError(texts[how])
+
+
 async def consume(command: Command) -> dict[str, Any]:
     done: set[int] = set()
     settling: set[asyncio.Task[None]] = set()
@@ -226,6 +241,9 @@ async def consume(command: Command) -> dict[str, Any]:
                 number = message.value["n"]
             except millrace.DecodeError as error:
                 undecodable += b"1e999" in error.raw
+                return
+            if str(number) in command.get("raises", {}):
+                fail(message, command["raises"][str(number)])
                 return
             if command.get("fail") and number % command["fail"] == 0 and message.delivery == 1:
                 if command.get("fail_by") == "cancel":

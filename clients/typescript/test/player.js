@@ -120,12 +120,26 @@ async function read(command, client) {
   return { cursor: reader.cursor };
 }
 
+class Unprintable extends Error {
+  get message() {
+    throw new Error("This exception has no text.");
+  }
+}
+
+function fail(how, nak) {
+  if (how === "indirect") return nak({ reason: "no such job" });
+  if (how === "unprintable") throw new Unprintable();
+  const messages = { plain: "no such job", long: `first\nsecond ${"🌊".repeat(1000)}`, "invalid-text": "\ud800" };
+  throw new RangeError(messages[how]);
+}
+
 async function consume(command, client) {
   const consumer = client.consumer(command.subscription);
   consumers.set(command.as, consumer);
   const handled = new Set();
   let [running, concurrent, undecodable] = [0, 0, 0];
-  await consumer.run(async ({ value: { n, big }, delivery, ack }) => {
+  await consumer.run(async ({ value: { n, big }, delivery, ack, nak }) => {
+    if (command.raises?.[n]) return fail(command.raises[n], nak);
     if (big instanceof RawNumber && big.text === "1e999") return (undecodable += 1);
     if (n % command.fail === 0 && delivery === 1)
       throw command.fail_by === "cancel" ? AbortSignal.abort().reason : new Error(`${n} fails the first time.`);

@@ -111,6 +111,8 @@
 -define(STARTED, 1).
 -define(ACKED, 2).
 -define(NAK_DELAY_MAX_MS, 604800000).
+-define(REASON_CHARACTERS_MAX, 255).
+-define(REASON_DEPTH_MAX, 64).
 -define(EXTENSION_MAX_MS, 43200000).
 
 %%% Public API
@@ -134,18 +136,21 @@ settle(#{id := {Pid, Id}}, Verdict) ->
 %% The server rejects a whole settlement request if one entry is invalid.
 checked(Verdict) when Verdict =:= ack; Verdict =:= nak; Verdict =:= later -> Verdict;
 checked({nak, After}) when is_integer(After), After >= 0, After =< ?NAK_DELAY_MAX_MS -> {nak, After};
-checked({term, Reason}) when is_binary(Reason) ->
-    Characters = case unicode:characters_to_list(Reason) of
-        Text when is_list(Text) -> Text;
-        _ -> binary_to_list(Reason) % read as Latin-1
-    end,
-    {term, unicode:characters_to_binary(lists:sublist(Characters, 255))};
+checked({term, Reason}) when is_binary(Reason) -> {term, settlement_reason(Reason)};
 checked({term, Reason}) when is_list(Reason) ->
     try checked({term, unicode:characters_to_binary(Reason)})
     catch
         error:badarg -> error
     end;
 checked(_) -> error.
+
+%% Returns the reason of a `nak' or `term' as valid UTF-8 within the server's limit.
+settlement_reason(Reason) ->
+    Characters = case unicode:characters_to_list(Reason) of
+        Text when is_list(Text) -> Text;
+        _ -> binary_to_list(Reason) % read as Latin-1
+    end,
+    unicode:characters_to_binary(lists:sublist(Characters, ?REASON_CHARACTERS_MAX)).
 
 %% @doc Stops the consumer within `Timeout' milliseconds. The consumer stops pulling, lets running handlers finish, and
 %% releases all other messages for redelivery.
@@ -230,19 +235,35 @@ handle(#{id := {_, Id}} = Message, Function) ->
     Verdict = try Function(Message) of
         Returned ->
             case checked(Returned) of
-                error -> failed({bad_verdict, Returned}, Message);
+                error ->
+                    log_failure({bad_verdict, Returned}, Message),
+                    crashed(bad_verdict, Returned);
                 Valid -> Valid
             end
     catch
-        Class:Reason:Stack -> failed({Class, Reason, Stack}, Message)
+        Class:Reason:Stack ->
+            log_failure({Class, Reason, Stack}, Message),
+            crashed(Class, Reason)
     end,
     {Id, Verdict, erlang:monotonic_time() - Began}.
 
 %% The value may be a secret.
-failed(Why, #{shard := Shard, offset := Offset, delivery := Delivery}) ->
+log_failure(Why, #{shard := Shard, offset := Offset, delivery := Delivery}) ->
     logger:error("millrace: the handler failed at offset ~b of shard ~b (delivery ~b) and will be retried: ~0tp",
-                 [Offset, Shard, Delivery, Why], ?LOG_METADATA),
-    crash.
+                 [Offset, Shard, Delivery, Why], ?LOG_METADATA).
+
+%% Returns the outcome of a failed handler, with a one-line reason. The depth and size are limited while formatting,
+%% because an exception can contain the whole message.
+crashed(Class, Reason) ->
+    Arguments = [Class, without_stack(Reason), ?REASON_DEPTH_MAX],
+    Text = io_lib:format("~s: ~0tP", Arguments, [{chars_limit, ?REASON_CHARACTERS_MAX}]),
+    {crash, settlement_reason(unicode:characters_to_binary(Text))}.
+
+%% The exit reason of a crashed process has a stack trace, and a failed call to that process wraps the exit reason.
+without_stack({Reason, [{Module, Name, _, Location} | _]}) when is_atom(Module), is_atom(Name), is_list(Location) ->
+    Reason;
+without_stack({Reason, {_, _, Arguments} = Call}) when is_list(Arguments) -> {without_stack(Reason), Call};
+without_stack(Reason) -> Reason.
 
 %%% Receiving messages
 
@@ -458,7 +479,10 @@ say(Id, Verdict, Who, #state{unsent = {Count, Acks, Naks, Extensions, Terms}} = 
         {nak, After} ->
             One = #{ack_id => Id, delay => millrace_record:duration(After)},
             {Count + 1, Acks, [{One, Who} | Naks], Extensions, Terms};
-        _ -> {Count + 1, Acks, [{#{ack_id => Id}, Who} | Naks], Extensions, Terms}
+        {crash, Reason} ->
+            One = #{ack_id => Id, reason => Reason},
+            {Count + 1, Acks, [{One, Who} | Naks], Extensions, Terms};
+        nak -> {Count + 1, Acks, [{#{ack_id => Id}, Who} | Naks], Extensions, Terms}
     end}.
 
 %% Sends one request at a time, each with all settlements that have accumulated. Lingers briefly while more messages are
@@ -636,7 +660,7 @@ handle_info({'EXIT', Pid, Reason}, #state{busy = Busy, idle = Idle, handler = Fu
             Fresh = spawn_link(fun() -> work(Server, Function) end),
             Free = State#state{busy = Left, idle = [Fresh | Idle], at_once = 1},
             go_on(assign(lists:foldl(fun({Index, Message}, Next) ->
-                recover(Message, atomics:get(Progress, Index), Next)
+                recover(Message, atomics:get(Progress, Index), Reason, Next)
             end, Free, lists:enumerate(Messages))));
         error ->
             case lists:member(Pid, Idle) of
@@ -650,9 +674,9 @@ handle_info({'EXIT', Pid, Reason}, #state{busy = Busy, idle = Idle, handler = Fu
 handle_info(_, State) -> {noreply, State}.
 
 %% Handles a message of a worker that exited. Only a message that was started counts as failed.
-recover(#{id := {_, Id}}, ?ACKED, State) -> conclude(Id, ack, none, State);
-recover(#{id := {_, Id}}, ?STARTED, State) -> conclude(Id, crash, none, State);
-recover(#{id := {_, Id}} = Message, ?NOT_STARTED, #state{held = Held, lines = Lines} = State) ->
+recover(#{id := {_, Id}}, ?ACKED, _, State) -> conclude(Id, ack, none, State);
+recover(#{id := {_, Id}}, ?STARTED, Reason, State) -> conclude(Id, crashed(exit, Reason), none, State);
+recover(#{id := {_, Id}} = Message, ?NOT_STARTED, _, #state{held = Held, lines = Lines} = State) ->
     case Held of
         #{Id := #held{line = Line} = One} when is_map_key(Line, Lines) ->
             end_turn(Line, State#state{

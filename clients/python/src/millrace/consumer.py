@@ -41,6 +41,7 @@ PREFETCH_FIRST, PREFETCH_MAX = 8, 1000
 QUICK, SLOW = 0.25, 1.0
 """The prefetch doubles if a batch takes fewer seconds than the lower limit, and halves above the upper limit."""
 NAK_DELAY_MAX = 7 * 86_400
+REASON_CHARACTERS_MAX = 255
 ORDERINGS = ("none", "key", "shard")
 """From the weakest to the strictest."""
 
@@ -124,9 +125,12 @@ class Message:
         """Acknowledges the message, so that it is not redelivered."""
         return self._consumer._settle(self, "ack", self.ack_id)
 
-    def nak(self, delay: float | None = None) -> Settling:
-        """Requests redelivery after `delay` seconds. By default the subscription's `backoff` sets the delay."""
-        document = {"ack_id": self.ack_id}
+    def nak(self, delay: float | None = None, reason: str = "") -> Settling:
+        """Requests redelivery after `delay` seconds. By default the subscription's `backoff` sets the delay.
+
+        If this was the last allowed delivery, `reason` is added to the dead letter's, which is cut to 255 characters.
+        """
+        document = self._entry(reason)
         if delay is not None:
             check_number("delay", delay, -math.inf, NAK_DELAY_MAX)
             document["delay"] = duration(delay)
@@ -134,11 +138,15 @@ class Message:
 
     def term(self, reason: str = "") -> Settling:
         """Rejects the message permanently. The server dead-letters it at once and does not redeliver it."""
+        return self._consumer._settle(self, "term", self._entry(reason))
+
+    def _entry(self, reason: str) -> dict[str, str]:
+        """Returns an entry of `nak` or `term`. An invalid reason would make the server reject the whole request."""
         document = {"ack_id": self.ack_id}
         check_text("reason", reason)
         if reason:
-            document["reason"] = reason[:255].encode(errors="replace").decode()
-        return self._consumer._settle(self, "term", document)
+            document["reason"] = reason[:REASON_CHARACTERS_MAX].encode(errors="replace").decode()
+        return document
 
     @property
     def is_settled(self) -> bool:

@@ -31,6 +31,15 @@ class InvalidHandler(TypeError):
             raise cls("the handler returned a generator, whose body has not run; remove `yield` from the handler")
 
 
+def failure_reason(error: BaseException) -> str:
+    """Returns the exception's type and message on one line, or only its type if it cannot be converted to text."""
+    try:
+        text = " ".join(str(error).split())
+    except Exception:
+        text = ""
+    return f"{type(error).__name__}: {text}" if text else type(error).__name__
+
+
 class Dispatcher(abc.ABC):
     """One call of `Consumer.run`. Sorts messages into ordering groups (lines), whose handlers a subclass runs.
 
@@ -110,7 +119,7 @@ class Dispatcher(abc.ABC):
                 "%s: the handler failed for %r, which will be redelivered", self._consumer.subscription, message,
                 exc_info=error)
         if not message.is_settled:
-            message.nak()
+            message.nak(reason=failure_reason(error))
 
 
 class TaskDispatcher(Dispatcher):
