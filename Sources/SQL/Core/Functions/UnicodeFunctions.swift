@@ -134,6 +134,12 @@ enum UnicodeFunctions {
       }
       guard let last = wildcard, last.read < text.count else { return false }
       (read, next) = (end(ofCharacterAt: last.read, in: text), last.next)
+      // The text before the next occurrence of a plain first byte cannot match.
+      if case let first = pattern[next], first != UInt8(ascii: "%"), first != UInt8(ascii: "_"),
+        first != escape.first, first != marker
+      {
+        while read < text.count, text[read] != first { read += 1 }
+      }
       wildcard = (read, next)
     }
     return true
