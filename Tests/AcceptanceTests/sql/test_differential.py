@@ -88,6 +88,12 @@ def integer(sql):
     return f"CAST(iif(typeof({sql}) = 'integer', {sql}, NULL) AS INTEGER)"
 
 
+def beside(literal, other):
+    """The server reads a quoted number as a number if `other` has a numeric type, so both dialects get no quotes."""
+    is_typed = re.search(r" AS (REAL|INTEGER)\)|length\(", other)
+    return f"({literal[1:-1]})" if is_typed and re.fullmatch(r"'-?[0-9.]+'", literal) else literal
+
+
 def is_type_error(message):
     """Unlike SQLite, the server refuses to order text and numbers, and rejects a few other mistakes."""
     return bool(re.search("is compared with|comparison with NULL|A chain such as|Integer overflow. For|than 64 bits|"
@@ -117,6 +123,7 @@ class Generator:
         if depth == 0 or self.rng.random() < 0.5:
             return self.field(tables) if self.rng.random() < 0.8 else self.literal()
         x, y = self.value(tables, depth - 1), self.value(tables, depth - 1)
+        x, y = beside(x, y), beside(y, x)
         return self.rng.choice([
             f"({number(x)} {self.rng.choice('+-/')} nullif({number(y)}, 0))",
             f"coalesce({x}, {y})", f"nullif({x}, {y})", f"typeof({x})",
@@ -130,9 +137,11 @@ class Generator:
             return self.rng.choice([f"({x} AND {y})", f"({x} OR {y})", f"NOT ({x})"])
         x = self.value(tables, depth)
         y = self.literal() if self.rng.random() < 0.6 else self.value(tables, depth)
+        x, y = beside(x, y), beside(y, x)
         operator = self.rng.choice(["=", "<>", "<", "<=", ">", ">=", "IS", "IS NOT"])
         return self.rng.choice([f"{x} {operator} {y}"] * 5 + [
-            f"{x} IS NULL", f"{x} IN ({self.literal()}, {self.literal()}, 1)", f"{x} BETWEEN 1 AND {y}",
+            f"{x} IS NULL", f"{x} IN ({beside(self.literal(), x)}, {beside(self.literal(), x)}, 1)",
+            f"{x} BETWEEN 1 AND {y}",
             f"CAST({x} AS TEXT) LIKE '{self.rng.choice(['%a%', '_', '5%'])}'"])
 
     def link(self):
