@@ -31,6 +31,9 @@ struct JoinDeltas {
   private static let matchQualifier = "\(SQLText.marker)match"
   /// The number of statements and their length both grow with this.
   private static let itemsMax = 12
+  /// The result of each is NULL if its first operand is.
+  private static let strictOperations = Set(
+    words: "->> cast_integer json_extract lower trim unicode_lower unicode_upper upper")
 
   private(set) var items: [Item] = []
 
@@ -78,8 +81,7 @@ struct JoinDeltas {
   private static func nullSource(of expression: Expression) -> Expression? {
     let inner = expression.withoutParentheses
     guard inner.kind != .column else { return inner.isQualified ? inner : nil }
-    let isStrict =
-      inner.kind == .cast || ["->>", "json_extract", "lower", "upper", "trim"].contains(inner.name)
+    let isStrict = inner.kind == .cast || strictOperations.contains(inner.name)
     return isStrict ? inner.children.first.flatMap(nullSource) : nil
   }
 
