@@ -111,7 +111,7 @@ package final class CompiledStatement {
 
   deinit { sqlite3_finalize(handle) }
 
-  /// Rejects a field that is taken from the first stream of a subquery's `*`, although only another stream has it.
+  /// Rejects a field that resolves to the first stream of a subquery's `*`, although only another stream has it.
   private func checkGuesses(_ guesses: [String: String], _ presence: any FieldPresence)
     throws(SQLError)
   {

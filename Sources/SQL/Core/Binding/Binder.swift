@@ -27,7 +27,7 @@ final class Binder {
   var dependentColumns: Set<ObjectIdentifier> = []
   /// The results of subqueries that are compared without case.
   var lowercasedResults: Set<ObjectIdentifier> = []
-  /// The literals in quotes that stand beside a number in `CASE`, `coalesce` or a similar form, with its type.
+  /// The quoted literals in a `CASE`, `coalesce` or similar form that also has a number, with the type of that number.
   private var quotedNumbers: [ObjectIdentifier: SQLType] = [:]
   /// The number of each `?`, if some form changes the order of expressions.
   private(set) var parameterNumbers: [Int: Int] = [:]
