@@ -62,10 +62,10 @@ private struct Requests {
 }
 
 struct KeyRegistryTests {
-  @Test func `a different body under a used or in-progress key is rejected`() throws {
+  @Test func `a different body is a mismatch only once the key is certain to be used`() throws {
     var registry = registry()
     try registry.claim("k", one, now: at(0))
-    #expect(throws: AppendError.idempotencyMismatch) {
+    #expect(throws: AppendError.idempotencyInProgress) {
       try registry.claim("k", other, now: at(1))
     }
     #expect(throws: AppendError.idempotencyInProgress) { try registry.claim("k", one, now: at(1)) }
@@ -74,6 +74,7 @@ struct KeyRegistryTests {
       try registry.claim("k", other, now: at(3))
     }
     try registry.claim("k", one, now: at(3))
+    #expect(throws: AppendError.idempotencyMismatch) { try registry.claim("k", other, now: at(3)) }
     registry.settle("k", .known, now: at(3))
     try registry.claim("k", one, now: at(4))
   }

@@ -52,7 +52,11 @@ struct KeyRegistry: Sendable {
     if var held = claims[key], !hasExpired(held, now) {
       // The clock was set back.
       if held.claimedAt.isFarAhead(of: now) { claims[key]!.claimedAt = now }
-      guard held.digest == digest else { throw .idempotencyMismatch }
+      guard held.digest == digest else {
+        // The holder may yet release the key, or its release may be on the way from another node.
+        let isUsed = held.isKnown || held.followsLost || isLost(held, now)
+        throw isUsed ? .idempotencyMismatch : .idempotencyInProgress
+      }
       if held.claimant != claimant {
         guard isLost(held, now) else { throw .idempotencyInProgress }
         held.followsLost = true
