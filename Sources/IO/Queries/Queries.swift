@@ -133,7 +133,7 @@ package final class Queries: Sendable {
     didRead: @escaping (_ bytes: Int) -> Void = { _ in },
     reply: @escaping (Result<Validated, SQLError>) -> Void
   ) {
-    let search = FieldSearch(self, on: executor, didRead: didRead)
+    let search = FieldSearch(self, within: .seconds(30), on: executor, didRead: didRead)
     var settings = settings
     func attempt(_ number: Int) {
       guard number <= Self.validationsMax else {
@@ -143,12 +143,21 @@ package final class Queries: Sendable {
         return reply(.failure(SQLError(.invalid, message)))
       }
       let definition = engine.declaringInputs(of: settings.definition)
-      let validated = executor.confine(else: reply) { [engine] (plan: ContinuousPlan) in
-        authorize(plan.inputs) {
+      let validated = executor.confine(else: reply) { [self] (plan: ContinuousPlan) in
+        authorize(plan.inputs) { [self] in
           guard !plan.fieldQuestions.isEmpty else {
-            return reply(.success((settings, engine.declaringInputs(of: plan, definition))))
+            // Most aliases hide nothing, so only a sample of a large input is read.
+            let sample = FieldSearch(self, within: .seconds(1), on: executor, didRead: didRead)
+            return sample.answer(plan.hiddenFields, of: plan) { [engine] answers in
+              guard let field = (try? answers.get())?.first(where: { $0.isPresent == true }) else {
+                return reply(.success((settings, engine.declaringInputs(of: plan, definition))))
+              }
+              reply(
+                .failure(
+                  SQLError(.invalid, SQLError.explainHiddenField(field.name, of: field.table))))
+            }
           }
-          search.answer(plan) { result in
+          search.answer(plan.fieldQuestions, of: plan) { result in
             switch result {
             case .failure(let error): reply(.failure(error))
             case .success(let answers):

@@ -467,6 +467,9 @@ package final class QueryRunner {
       let isCurrent = run?.hasStepped == true || stop != nil
       // The first step switches to the rows of a new statement.
       guard isCurrent || query.statementNumber == 0 || state.isStale else { return }
+      reads.rejectedRecords =
+        run?.plan?.hasSourceTable == false
+        ? progress.counts.rejected - query.spec.dismissedRejections : 0
       if progress.isPublishing, stop == nil { return reads.servePinned(from: session, in: state) }
       let planner = run?.planner
       // Only a step tells whether the stored rows await a refresh or are outdated by the clock.

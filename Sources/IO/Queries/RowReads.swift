@@ -12,6 +12,8 @@ package struct ViewRows: Sendable {
   package var offsets: [Offset]
   /// The view's state at the time of the read.
   package var state = QueryStatus.State.running
+  /// The records of plain streams that the view has rejected, and that no operator has dismissed.
+  var rejectedRecords = 0
   /// Whether a query or view that feeds this one is stopped. Only a fresh read finds that out.
   package var hasStoppedUpstream = false
   /// The result of `Queries.findWarnings`.
@@ -23,11 +25,18 @@ package struct ViewRows: Sendable {
   /// The reasons why the rows may be outdated or incomplete, other than `state`. They name no upstream resource,
   /// because the client may not be allowed to see it.
   package func upstreamWarnings(about view: ContinuousQuery) -> [String] {
-    guard hasStoppedUpstream, !state.isStale else { return inputWarnings }
-    return [
-      "A query or view that feeds the \(view.kind.rawValue) \"\(view.name)\" is paused or has "
-        + "failed, so its rows may be out of date."
-    ] + inputWarnings
+    var warnings: [String] = []
+    if hasStoppedUpstream, !state.isStale {
+      warnings.append(
+        "A query or view that feeds the \(view.kind.rawValue) \"\(view.name)\" is paused or has "
+          + "failed, so its rows may be out of date.")
+    }
+    if rejectedRecords > 0 {
+      warnings.append(
+        "The view \"\(view.name)\" has rejected \(rejectedRecords) of its input records, so its rows "
+          + "do not include them. Its status has the cause.")
+    }
+    return warnings + inputWarnings
   }
 
   package func warnings(about view: ContinuousQuery) -> [String] {
@@ -96,6 +105,8 @@ final class RowReads {
   /// A snapshot is released after this long without a read, because the node that uses it may have died.
   private static let snapshotIdleMax = Duration.seconds(120)
 
+  /// See `ViewRows.rejectedRecords`.
+  var rejectedRecords = 0
   private let services: QueryServices
   private let executor: any Executor
   /// In order of deadline.
@@ -193,7 +204,7 @@ final class RowReads {
       let timer = executor.schedule(after: Self.snapshotIdleMax) { release(()) }
       snapshots[snapshot] = Snapshot(session: session, timer: timer, commit: commit)
     }
-    session.rows(read.request) { [previous = commits.previous] result in
+    session.rows(read.request) { [previous = commits.previous, rejectedRecords] result in
       let isBehind = state.isStale && (try? result.get())?.version.step == previous?.step
       let commit = isBehind ? previous : commit
       switch result {
@@ -209,7 +220,10 @@ final class RowReads {
       case .success(let page):
         let offsets = commit?.offsets ?? [page.version.changes]
         read.reply(
-          .success(ViewRows(rows: page.rows, hasMore: page.hasMore, offsets: offsets, state: state))
+          .success(
+            ViewRows(
+              rows: page.rows, hasMore: page.hasMore, offsets: offsets, state: state,
+              rejectedRecords: rejectedRecords))
         )
       }
     }

@@ -55,7 +55,9 @@ struct RowsCall {
     case .success(let page):
       let tag: ResultTag = page.offsets.count > 1 ? .rowsOfShards : .rows
       buffer.writeInteger(tag.rawValue)
-      buffer.write(optional: ByteBuffer(string: page.state.rawValue))
+      // A running view sends its count instead of its state, because every release reads an unknown state as running.
+      let state = page.state == .running ? String(page.rejectedRecords) : page.state.rawValue
+      buffer.write(optional: ByteBuffer(string: state))
       if tag == .rowsOfShards { buffer.writeInteger(UInt16(page.offsets.count)) }
       for offset in page.offsets { buffer.writeInteger(offset.rawValue) }
       buffer.writeInteger(UInt8(page.hasMore ? 1 : 0))
@@ -78,9 +80,7 @@ struct RowsCall {
     case .unavailable: return .failure(.unavailable(String(buffer: buffer)))
     case .interrupted: return .failure(.interrupted(String(buffer: buffer)))
     case .rows, .rowsOfShards:
-      let state = (buffer.readOptional() ?? nil).flatMap {
-        QueryStatus.State(rawValue: String(buffer: $0))
-      }
+      let state = (buffer.readOptional() ?? nil).map { String(buffer: $0) } ?? ""
       let count = tag == .rowsOfShards ? Int(buffer.readInteger(as: UInt16.self) ?? 0) : 1
       let offsets = (0..<count).compactMap { _ in
         buffer.readInteger(as: UInt64.self).map(Offset.init)
@@ -89,7 +89,8 @@ struct RowsCall {
         return .failure(unreadable)
       }
       var page = ViewRows(
-        rows: [], hasMore: hasMore == 1, offsets: offsets, state: state ?? .running)
+        rows: [], hasMore: hasMore == 1, offsets: offsets,
+        state: .init(rawValue: state) ?? .running, rejectedRecords: Int(state) ?? 0)
       while buffer.readableBytes > 0 {
         guard let key = buffer.readOptional(), case let value?? = buffer.readOptional() else {
           return .failure(unreadable)

@@ -207,15 +207,21 @@ package final class CompiledStatement {
     connection.callbackError = nil
   }
 
+  /// See `ContinuousPlan.hiddenFields`.
+  var hiddenFields: [ContinuousDefinition.InputField] {
+    plans.flatMap { plan in
+      plan.hiddenNames.filter(self.columns.hidingAliases.contains).map {
+        .init(table: plan.stream, name: $0)
+      }
+    }
+  }
+
   /// Rejects the names that a run has shown to mean something else than they appear to.
   func checkNames() throws(SQLError) {
     for plan in plans {
       for (name, slot) in zip(plan.hiddenNames, plan.scanner.pointee.slots[plan.fields.count...])
       where !slot.types.isEmpty && columns.hidingAliases.contains(name) {
-        throw SQLError(
-          .failed,
-          "The name \(name) is ambiguous, because it is both a result column and a field of "
-            + "\(plan.stream). Qualify the field with the stream, or rename the result column.")
+        throw SQLError(.failed, SQLError.explainHiddenField(name, of: plan.stream))
       }
     }
     try checkQuotedNames()

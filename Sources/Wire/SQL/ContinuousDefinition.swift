@@ -212,6 +212,8 @@ package struct ContinuousPlan: Sendable, Equatable {
   /// The fields that validation needs and `ContinuousDefinition.inputFields` lacks. If there are any, only `inputs` is
   /// valid, and the caller looks these fields up, adds them and validates again.
   package var fieldQuestions: [ContinuousDefinition.InputField] = []
+  /// The fields that an alias would hide in `WHERE` or `GROUP BY`. The caller rejects the statement if one exists.
+  package var hiddenFields: [ContinuousDefinition.InputField] = []
   /// The server sets these two from the catalog, for the fields of `ContinuousDefinition` with the same names.
   package var declaredTables: [DeclaredTable] = []
   package var publishesCommits = false

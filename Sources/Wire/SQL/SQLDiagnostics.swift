@@ -124,3 +124,10 @@ package struct FieldObservations: Sendable, Equatable {
     }
   }
 }
+
+extension SQLError {
+  package static func explainHiddenField(_ name: String, of stream: String) -> String {
+    "The name \(name) is ambiguous, because it is both a result column and a field of "
+      + "\(stream). Qualify the field with the stream, or rename the result column."
+  }
+}

@@ -59,6 +59,11 @@ package enum SQLType: Equatable, Sendable {
     }
   }
 
+  /// Whether a type with this lowercase name is floating point.
+  package static func isFloating(_ name: String) -> Bool {
+    ["double", "float", "real"].contains(where: name.hasPrefix)
+  }
+
   /// The name of a computed column's type, from which `init(_:)` recovers it.
   package var name: String? {
     switch self {

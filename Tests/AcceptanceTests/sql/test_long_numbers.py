@@ -10,7 +10,8 @@ from support.server import drawn_seed
 
 # Several of these have the same nearest double.
 NUMBERS = ["1", "100", "2.5", "100.000000000000000001", "99.999999999999999999", "1.000000000000000001",
-           "1.000000000000000002", "-0.123456789012345678901", "20000000000000000001", "20000000000000000002"]
+           "1.000000000000000002", "-0.123456789012345678901", "20000000000000000001", "20000000000000000002",
+           "9007199254740993.5", "9007199254740994.5"]
 COMPARISONS = {"=": operator.eq, "<>": operator.ne, "<": operator.lt, ">=": operator.ge}
 VALUES = {"{}": lambda x: x, "{} + 1": lambda x: x + 1, "{} * 2": lambda x: x * 2, "-{}": operator.neg, "abs({})": abs,
           "floor({})": math.floor, "CAST({} AS numeric) - 1": lambda x: x - 1, "coalesce({}, 0)": lambda x: x}
@@ -56,3 +57,38 @@ def test_long_numbers_are_exact_or_an_error(server, name):
             found = [int(record["offset"]) for record in page["records"]]
             assert found == [n for n in matches if n not in skipped], (condition, left)
     assert answered > 90
+
+
+def test_short_decimals_give_the_nearest_double_and_a_cast_keeps_all_digits(server, stream):
+    rng = random.Random(drawn_seed())
+
+    def number(digits):
+        return decimal.Decimal(rng.randrange(10 ** digits) * 10 + 1).scaleb(-rng.randint(1, digits))
+
+    rows = [(number(rng.randint(1, 14)), number(rng.randint(1, 14)), number(rng.randint(15, 16))) for _ in range(300)]
+    lines = "".join(f'{{"a":{a:f},"b":{b:f},"c":{c:f}}}\n' for a, b, c in rows)
+    assert server.append(stream, lines, {"Content-Type": "application/x-ndjson"}, raw=True).status == 200
+
+    def select(columns):
+        return exact(server.request("POST", "/v1/sql", {"sql": f'SELECT {columns} FROM "{stream}"'}))["rows"]
+
+    with decimal.localcontext(prec=60):
+        nearest = [[float(a * b), float(a + b), float(a - b), float(a / b)] for a, b, _ in rows]
+        assert [list(map(float, row)) for row in select("a * b, a + b, a - b, a / b")] == nearest
+        assert select("c, c::numeric * a, a::numeric * b") == [[c, c * a, a * b] for a, b, c in rows]
+        assert [float(row[0]) for row in select("c::numeric / -3000.7")] == [
+            float(c / decimal.Decimal("-3000.7")) for _, _, c in rows]
+        assert [float(row[1]) for row in select("c, c::float8")] == [float(c) for _, _, c in rows]
+
+
+def test_an_average_is_the_nearest_double_or_an_error(server, name):
+    server.create(name, {"columns": {"small": "numeric", "large": "numeric"}})
+    for _ in range(3):
+        assert server.append(name, '{"small":0.1,"large":1234567890123456.78}', raw=True).status == 200
+
+    def select(column):
+        return server.request("POST", "/v1/sql", {"sql": f'SELECT {column} FROM "{name}"'}).json
+
+    assert select("avg(small)")["rows"] == [[0.1]]
+    for column in ("avg(large)", "large / 1"):
+        assert "double precision" in select(column)["detail"]

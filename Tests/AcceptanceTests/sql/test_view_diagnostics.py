@@ -33,6 +33,29 @@ def test_a_name_that_an_empty_input_could_have_is_rejected(server):
     assert list(rows(server, "v").values()) == [{"name": "Bob"}]
 
 
+@pytest.mark.parametrize(("sql", "cause"), [
+    ("SELECT amount * 2 AS paid, count(*) FROM payments WHERE paid > 5 GROUP BY 1", "both a result column and a field"),
+    ("SELECT amount % 2 AS paid, count(*) AS n FROM payments GROUP BY paid", "both a result column and a field"),
+    ("SELECT max(n) FROM (SELECT amount % 2 AS paid, count(*) AS n FROM payments GROUP BY paid) s", "ambiguous"),
+    ("SELECT date_trunc('fortnight', at) AS at, count(*) FROM payments GROUP BY 1", "'quarter' or 'year'")])
+def test_a_view_that_could_not_give_the_right_rows_is_rejected(server, sql, cause):
+    response = server.request("PUT", "/v1/views/v", {"sql": sql})
+    assert response.status == 422 and cause in response.json["detail"], response
+
+
+def test_readers_see_how_many_records_a_view_has_rejected(server):
+    append(server, "payments", [{"amount": "many"}, {"amount": 1}, {"amount": "1,000"}])
+    create(server, "views", "v", "SELECT sum(amount) AS total FROM payments")
+    for page in server.get("/v1/views/v/rows?fresh=true").json, run(server, "SELECT total FROM v"):
+        assert "rejected 2 of its input records" in str(page["warnings"]), page
+
+
+def test_a_with_query_can_be_unused(server):
+    server.create("plans", {"table": True})
+    create(server, "views", "v", "WITH p AS (SELECT * FROM plans) SELECT sum(amount) AS total FROM payments")
+    assert list(rows(server, "v").values()) == [{"total": 12}]
+
+
 def test_a_view_warns_unless_the_clock_limits_the_records_that_it_stores(server):
     for index, (condition, grows) in enumerate([
         ("at < now()", True), ("NOT (at < now() - ms('1d')) OR paid", True), ("at > now() - ms('1d')", False),

@@ -15,7 +15,7 @@ COLUMNS = {
     "seen": ("local", "timestamp"), "due": ("date", "date"), "priority": ("enum", "priority"),
     "delay": ("interval", "interval"), "opens": ("time", "time"), "fee": ("money", "money"),
     "code": ("char", "char(4)"), "balance": ("long", "numeric(38, 18)"), "share": ("long", "numeric"),
-    "email": ("caseless", "citext")}
+    "email": ("caseless", "citext"), "doc": ("json", "jsonb")}
 """The type in forms, and the type in PostgreSQL."""
 SCHEMA = "CREATE EXTENSION citext; CREATE TYPE priority AS ENUM ('low', 'medium', 'high');" + "".join(
     f"CREATE TABLE {table} (id int PRIMARY KEY, {', '.join(f'{name} {sql}' for name, (_, sql) in COLUMNS.items())});"
@@ -50,6 +50,9 @@ LITERALS = {
     "interval": quoted("90 seconds", "2 hours", "10 hours", "1 day", "24 hours", "36 hours", "-5 minutes"),
     "time": quoted(*TIMES),
     "money": quoted("9.99", "12.50", "1000", "-3"),
+    "json": quoted('{"k": 9}', '{"k": 12}', '{"k": true}', '{"k": 5.70}', '{"k": "9"}', '{"k": "a"}', '{"k": null}'),
+    "member": quoted("9", "true", "5.70", "12"),
+    "divisor": ["0.1", "0.01", "0.05", "2.5", "4"],
     "quoted": quoted("1", "2", "-7"),
     "char": quoted("a", "ab", "B", "abcd"),
     "step": quoted("1 month", "1 year", "3 days", "90 minutes", "1 month 2 days", "2 weeks"),
@@ -73,7 +76,9 @@ FORMS = {
         "coalesce({int_column}, {quoted_literal})", "{decimal}::int", "CAST({decimal} AS bigint)", "{bool}::int",
         "length({text})", "position({text} IN {text})", "({date} - {date})", "{int}::text::int",
         "extract({part_literal} FROM {date})::int", "date_part('hour', {instant})::int",
-        "extract({part_literal} FROM {instant})::int"],
+        "extract({part_literal} FROM {instant})::int", "floor({decimal} / {divisor_literal})::bigint",
+        "round({double_column})::bigint", "{double_column}::bigint", "strpos({char_column}, ' ')",
+        *(f"CASE {{{kind}_column}} WHEN {{{kind}_literal}} THEN 1 ELSE 0 END" for kind in DECLARED)],
     "decimal": [
         "({decimal} + {decimal})", "({decimal} - {int})", "({decimal} * {int_literal})",
         "({decimal_column} * {decimal_column})", "round({decimal}, 1)", "round({decimal})", "abs({decimal})",
@@ -93,7 +98,10 @@ FORMS = {
         "substring({text} FROM {int_literal} FOR {count_literal})", "substring({text} FROM {int_literal})",
         "trim({text})", "trim(LEADING 'aA' FROM {text})", "replace({text}, 'a', 'xy')", "split_part({text}, 'a', 2)",
         "{text}::varchar(2)", "({decimal_column} + {int_literal})::text", "round({decimal}, 2)::text",
-        "('$' || {decimal_column} * {decimal_literal})", "coalesce({decimal_column}, 0)::text"],
+        "('$' || {decimal_column} * {decimal_literal})", "coalesce({decimal_column}, 0)::text",
+        "lower({char_column})", "right({char_column}, 1)", "replace({char_column}, ' ', '_')", "concat({bool})",
+        "({json_column}->>'k')::text", "({json_column}->>'k' || '')", "('@' || {instant_column})",
+        "({local_column}::text || '.')"],
     "instant": [
         "({instant} + interval {step_literal})", "({instant} - interval {step_literal})",
         "date_trunc({unit_literal}, {instant})", "({local_column} AT TIME ZONE {zone_literal})", "{date}::timestamptz"],
@@ -104,6 +112,9 @@ FORMS = {
     "bool": [
         *(f"({{{kind}}} {{operator_literal}} {{{kind}}})" for kind in PLAIN),
         *(f"({{{kind}_column}} {{operator_literal}} {{{kind}_literal}})" for kind in PLAIN + DECLARED),
+        *(f"(nullif({{{kind}_column}}, {{{kind}_literal}}) IS NULL)" for kind in DECLARED),
+        "({char_column} = ANY (ARRAY[{char_literal}, {char_literal}]))", "({json_column}->>'k' LIKE 't%')",
+        "({json_column}->>'k' {operator_literal} {member_literal})", "({decimal} / {divisor_literal} = 3)",
         "({bool} AND {bool})", "({bool} OR {bool})", "(NOT {bool})", "({bool} IS NOT TRUE)", "({text} IS NULL)",
         "({int} {operator_literal} {decimal})", "({int_column} IN ({quoted_literal}, {quoted_literal}))",
         "({int} IS DISTINCT FROM {int})", "({long_column} {operator_literal} {decimal})",
@@ -111,7 +122,7 @@ FORMS = {
         "({long_column} IN ({long_literal}, {long_literal}))", "({long_column} BETWEEN {long_literal} AND {long})",
         "(CASE {long_column} WHEN {long_literal} THEN true ELSE false END)", "({long_column} > {double_column})",
         "(coalesce({caseless_column}, 'bob') = {caseless_literal})", "({caseless_column} = {text_column})",
-        "(nullif({caseless_column}, {caseless_literal}) IS NULL)", "({caseless_column} ~ {regex_literal})",
+        "({caseless_column} ~ {regex_literal})",
         "({caseless_column} IN ({caseless_literal}, {caseless_literal}))", "({caseless_column} LIKE {like_literal})",
         "(CASE {caseless_column} WHEN {caseless_literal} THEN true ELSE false END)",
         "({decimal} BETWEEN {decimal} AND {decimal})", "({instant} < {date})", "({int} NOT IN ({int}, {int_literal}))",
@@ -165,6 +176,9 @@ VIEWS = [
     "SELECT count(*) AS n, extract(epoch FROM a.delay) AS x FROM orders a GROUP BY a.delay",
     "SELECT count(*) AS n, lower(a.email) AS x FROM orders a GROUP BY a.email",
     "SELECT a.id, b.id AS x FROM orders a JOIN customers b ON b.email = a.email",
+    "SELECT a.id, {double_column} / 0.1 + 0.2 AS x, ({long_column} / 1e9)::float8 AS approximate FROM orders a",
+    "SELECT a.id FROM orders a WHERE a.code IN (SELECT b.name FROM customers b) OR a.delay IN "
+    "(SELECT b.delay FROM customers b WHERE {other bool})",
     "SELECT a.id FROM orders a WHERE a.email IN (SELECT b.email FROM customers b WHERE {other bool})",
     "SELECT a.id, b.id AS x FROM orders a JOIN customers b ON {other long_column} {operator_literal} {long_column}",
     "SELECT a.id FROM orders a WHERE {long_column} {operator_literal} "

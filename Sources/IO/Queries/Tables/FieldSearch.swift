@@ -22,21 +22,28 @@ final class FieldSearch {
 
   /// Requests on the same event loop wait while a batch is examined.
   private static let batchBytesMax = 256 << 10
-  private static let timeMax = Duration.seconds(30)
 
   private let queries: Queries
   private let executor: any Executor
   private let didRead: (_ bytes: Int) -> Void
+  private let timeMax: Duration
   private let deadline: Duration
 
-  init(_ queries: Queries, on executor: any Executor, didRead: @escaping (Int) -> Void) {
-    (self.queries, self.executor, self.didRead) = (queries, executor, didRead)
-    deadline = queries.services.clock.monotonic + Self.timeMax
+  init(
+    _ queries: Queries, within timeMax: Duration, on executor: any Executor,
+    didRead: @escaping (Int) -> Void
+  ) {
+    (self.queries, self.executor, self.didRead, self.timeMax) = (
+      queries, executor, didRead, timeMax
+    )
+    deadline = queries.services.clock.monotonic + timeMax
   }
 
-  /// Replies with `plan.fieldQuestions` and the presence of each field, possibly within this call.
-  func answer(_ plan: ContinuousPlan, reply: @escaping (Result<[Field], SQLError>) -> Void) {
-    var answers = plan.fieldQuestions
+  /// Replies with `fields` and the presence of each in the inputs of `plan`, possibly within this call.
+  func answer(
+    _ fields: [Field], of plan: ContinuousPlan, reply: @escaping (Result<[Field], SQLError>) -> Void
+  ) {
+    var answers = fields
     func search(_ inputs: ArraySlice<ContinuousPlan.Input>) {
       guard let input = inputs.first else { return reply(.success(answers)) }
       let asked = answers.indices.filter { answers[$0].table == input.table }
@@ -90,7 +97,7 @@ final class FieldSearch {
     guard queries.services.clock.monotonic < deadline else {
       let message =
         "The stream \"\(stream.name)\" could not be searched for the field \(missing) within "
-        + "\(DurationText.format(Self.timeMax)). Write each field with the name or alias of its "
+        + "\(DurationText.format(timeMax)). Write each field with the name or alias of its "
         + "input, as in orders.total."
       return reply(.failure(SQLError(.limitExceeded, message)))
     }

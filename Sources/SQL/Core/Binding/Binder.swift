@@ -29,6 +29,8 @@ final class Binder {
   var lowercasedResults: Set<ObjectIdentifier> = []
   /// The quoted literals in a `CASE`, `coalesce` or similar form that also has a number, with the type of that number.
   private var quotedNumbers: [ObjectIdentifier: SQLType] = [:]
+  /// The function that converts each value for its consumer. See `convertOperands`.
+  var conversions: [ObjectIdentifier: String] = [:]
   /// The number of each `?`, if some form changes the order of expressions.
   private(set) var parameterNumbers: [Int: Int] = [:]
 
@@ -93,7 +95,7 @@ final class Binder {
         offsets += repeatElement(Int32(tokens[token].range.lowerBound), count: added.utf8.count)
         (changes, followsText) = (changes + 1, true)
       case .expression(let value):
-        pending += try bind(value).parts.reversed().map { ($0, value.range.lowerBound) }
+        pending += try converted(value).parts.reversed().map { ($0, value.range.lowerBound) }
       case .query(let query):
         pending += try bind(query).parts.reversed().map { ($0, query.range.lowerBound) }
       case .resultStart: changesAtStarts.append(changes)
@@ -130,6 +132,13 @@ final class Binder {
 
   func error(_ message: String, at value: Expression) -> SQLError {
     text.error(message, at: value.token)
+  }
+
+  private func converted(_ value: Expression) throws(SQLError) -> Fragment {
+    convertOperands(of: value)
+    guard let function = conversions[ObjectIdentifier(value)] else { return try bind(value) }
+    guard function == "json_text" else { return "\(function)(\(try bind(value)))" }
+    return "json_text(\(value.children[0]) -> \(value.children[1]))"
   }
 
   private func bind(_ value: Expression) throws(SQLError) -> Fragment {

@@ -53,6 +53,8 @@ extension Binder {
       value = "castable(\(operand), '\(String(describing: type))')"
     }
     switch type {
+    case .integer where types.isFloating(operand):
+      return "CAST(cast_integer(round_even(\(value))) AS INTEGER)"
     case .integer: return "CAST(cast_integer(\(value)) AS INTEGER)"
     case .boolean: return "cast_boolean(\(value))"
     case .date: return "date(\(value))"
@@ -97,6 +99,9 @@ extension Binder {
     return switch types[value] {
     case .boolean: "CASE \(value) WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
     case .paddedText: "rtrim(\(value))"
+    case .timestamp where types.column(of: value) != nil,
+      .timestamptz where types.column(of: value) != nil:
+      "(replace(rtrim(rtrim(cast_time(\(value), 'timestamp'), '0'), '.'), 'T', ' ') || '\(types[value] == .timestamp ? "" : "+00")')"
     default: "\(value)"
     }
   }
@@ -143,6 +148,10 @@ extension Binder {
       return "text_slice(\(keyed), 2)"
     case "nullif" where arguments.count == 2 && foldCase(of: arguments):
       return "iif(\(lowercased(first)) = \(lowercased(arguments[1])), NULL, \(first))"
+    case "nullif" where arguments.count == 2 && equalityKey(of: arguments) != nil:
+      let type = types[types[first].needsSortKey ? first : arguments[1]]
+      return
+        "iif(\(try sortKey(first, as: type)) = \(try sortKey(arguments[1], as: type)), NULL, \(first))"
     case "strpos" where arguments.count == 2 && foldCase(of: arguments):
       return "instr(\(arguments.map(lowercased)))"
     case _
@@ -152,12 +161,17 @@ extension Binder {
           + "text, or use regexp_replace(x::text, pattern, replacement, 'gi').", at: call)
     case "count" where ignoresCase(first):
       return source(call.range, with: try [(first.range, folded(first))] + clauses(of: call))
-    case "length" where types[first] == .paddedText,
-      "char_length" where types[first] == .paddedText:
-      return "length(\(asText(first)))"
+    case "round" where arguments.count == 1 && types.isFloating(first):
+      return "round_even(\(first))"
     case "concat", "concat_ws":
-      return source(
-        call.range, with: arguments.map { ($0.range, types[$0] == .number ? asText($0) : "\($0)") })
+      let converted = arguments.map { value -> Hole in
+        let initial: Fragment = "substr(\(asText(value)), 1, 1)"
+        let isFlag = types[value] == .boolean
+        return (
+          value.range, isFlag ? initial : types[value] == .number ? asText(value) : "\(value)"
+        )
+      }
+      return source(call.range, with: converted)
     case "greatest", "least":
       guard !arguments.contains(where: { types[$0].needsSortKey || ignoresCase($0) }) else {
         throw error("\(call.name)() does not support this type. Use CASE.", at: call)

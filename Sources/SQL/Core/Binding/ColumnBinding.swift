@@ -73,10 +73,12 @@ extension Binder {
     let similar =
       known.first { $0 != name && $0.asciiLowercased == column.name }
       ?? Spelling.nearest(to: name, among: known.filter { $0 != name })
+    let advice =
+      tokens[column.token].isDoubleQuoted
+      ? "For text, write \(name.sqlLiteral)."
+      : "For a field that only earlier records have, write _value->>\(name.sqlLiteral)."
     throw error(
-      "The column \(name) does not exist. "
-        + (similar.map { "Did you mean \($0)?" }
-          ?? "For a field that only earlier records have, write _value->>\(name.sqlLiteral)."),
+      "The column \(name) does not exist. " + (similar.map { "Did you mean \($0)?" } ?? advice),
       at: column)
   }
 
@@ -185,6 +187,9 @@ extension Binder {
     let type = types.infer(origin)
     var column = types.column(at: origin) ?? DeclaredColumn(name: "", type: type.name)
     if case .enumeration(let labels) = type { column.labels = labels }
+    if column.name.isEmpty, origin.expression.map({ types.isFloating($0) }) == true {
+      column.type = "double precision"
+    }
     column.isKey = false
     // A destination sees the type of a computed number in its values, and a computed boolean is 1 or 0.
     let isComputed = column.name.isEmpty

@@ -119,6 +119,19 @@ final class ExpressionTypes {
     return found
   }
 
+  /// Whether PostgreSQL computes the value in floating point.
+  func isFloating(_ value: Expression, depth: Int = 0) -> Bool {
+    guard self[value] == .number, depth < 20 else { return false }
+    let origin = names.origin(of: value)
+    if let column = column(at: origin) { return SQLType.isFloating(column.type ?? "") }
+    guard let inner = origin.expression else { return false }
+    if inner.kind == .cast { return SQLType.isFloating(inner.name) }
+    let alternatives = ValueKinds.alternatives(of: inner)
+    return (alternatives.isEmpty ? inner.children : alternatives).contains {
+      isFloating($0, depth: depth + 1)
+    }
+  }
+
   /// The type that a cast names.
   func target(of cast: Expression) -> SQLType? {
     SQLType(words: names.tokens[cast.typeTokens].map(\.text.asciiLowercased))

@@ -192,6 +192,7 @@ extension Binder {
 
   /// An operand of arithmetic, as the type of `other` needs it.
   private func operand(_ value: Expression, beside other: Expression) -> Hole {
+    if types.isFloating(value) { return (value.range, "CAST(\(value) AS double)") }
     let isDecimal =
       value.kind == .parameter && types.column(of: other)?.mayBeLong == true && !isTicket
     return (value.range, isDecimal ? "CAST(\(value) AS numeric)" : milliseconds(value))
@@ -242,7 +243,7 @@ extension Binder {
     // JSON can spell a whole numeric like an integer, and the sum of a bigint column is a numeric too.
     let hasFraction = types[product] == .number || isSumOfBigints(left)
     let dividend: Hole =
-      product.name == "/" && hasFraction
+      product.name == "/" && hasFraction && !types.isFloating(product)
       ? (left.range, "CAST(\(left) AS NUMERIC)") : operand(left, beside: right)
     return source(product.range, with: [dividend, operand(right, beside: left)])
   }

@@ -66,9 +66,10 @@ package final class ContinuousStatement {
     connection.isExact = bound.isExact
     let unjoined = Set(tree.sources.filter(\.isNamed).map(tree.name)).subtracting(
       definition.joins.map(\.table))
-    definition.tables += unjoined.intersection(definition.views).filter {
+    let impliedTables = unjoined.intersection(definition.views).filter {
       !tree.commonTableNames.contains($0.asciiLowercased)
     }
+    definition.tables += impliedTables
     isOverTables =
       definition.kind != .query && !usesEventTime && !unjoined.isDisjoint(with: definition.tables)
     let catalog = TableCatalog(definition, isOverTables: isOverTables || isWhole)
@@ -80,6 +81,8 @@ package final class ContinuousStatement {
       isRepeated: true,
       openStream: { name in definition.declaredTables.first { $0.name == name }?.columns ?? [] })
     self.compiled = compiled
+    // A `WITH` query that nothing uses can name a table.
+    definition.tables.removeAll { impliedTables.contains($0) && catalog.tables[$0] == nil }
     if isNew { definition.bound?.resultSchema = compiled.markingDecimals(in: bound.resultSchema) }
     self.definition = definition
     try parameters.bind(to: compiled, reserved: definition.window == nil ? [] : ["start", "end"])
@@ -107,6 +110,7 @@ package final class ContinuousStatement {
       kind: kind, inputs: inputs, columns: RowEncoder(compiled).columns.map(\.name),
       isStateless: false, usesEventTime: usesEventTime)
     plan.bound = definition.bound
+    if connection.isExact { plan.hiddenFields = compiled.hiddenFields }
     plan.warnings = compiled.takeObservations().warnings
     return plan
   }

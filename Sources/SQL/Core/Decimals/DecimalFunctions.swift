@@ -1,4 +1,4 @@
-// Exact sums, differences and products of the decimals that SQLite holds as reals. Users cannot call these functions.
+// Exact arithmetic on the decimals that SQLite holds as reals. Users cannot call these functions.
 import CSQLite
 import Wire
 
@@ -75,6 +75,23 @@ enum DecimalFunctions {
       return overflow ? nil : result
     }
 
+    /// - Parameter asDecimals: Whether two `ShortDecimal`s give the real that is nearest to their exact result.
+    func apply(_ left: Double, _ right: Double, asDecimals: Bool) -> Double {
+      let right = self == .subtract ? -right : right
+      let rounded = self == .multiply ? left * right : left + right
+      guard asDecimals, ShortDecimal(left) != nil, ShortDecimal(right) != nil else {
+        return rounded
+      }
+      guard self == .multiply else {
+        var sum = CompensatedSum()
+        sum.add(decimal: left)
+        sum.add(decimal: right)
+        return sum.value
+      }
+      let residuals = left * residual(of: right) + right * residual(of: left)
+      return rounded + ((-rounded).addingProduct(left, right) + residuals)
+    }
+
     fileprivate func apply(_ left: ShortDecimal, _ right: ShortDecimal) -> ShortDecimal? {
       guard self != .multiply else {
         return apply(left.units, right.units).map {
@@ -95,6 +112,8 @@ enum DecimalFunctions {
 
   /// Takes two operands, the `Operation` and the `LongResult`.
   static let compute = FunctionCatalog.internalName("decimal")
+  /// Takes two operands, and whether the quotient of two integers keeps its fraction.
+  static let divide = FunctionCatalog.internalName("decimal_divide")
   /// These two take a value and its scale. The state of a format 1 view has `sum(x)` as the whole cents of
   /// `fromUnits(sum(toUnits(x, 2)), 2)`.
   static let toUnits = FunctionCatalog.internalName("to_units")
@@ -102,6 +121,7 @@ enum DecimalFunctions {
 
   static let all = [
     SQLFunction(compute, 4) { FunctionCall.run($0, $1, $2, DecimalFunctions.operate) },
+    SQLFunction(divide, 3) { FunctionCall.run($0, $1, $2, DecimalFunctions.computeQuotient) },
     SQLFunction(toUnits, 2) { FunctionCall.run($0, $1, $2, DecimalFunctions.convertToUnits) },
     SQLFunction(fromUnits, 2) { FunctionCall.run($0, $1, $2, DecimalFunctions.convertFromUnits) },
   ]
@@ -117,10 +137,11 @@ enum DecimalFunctions {
     return scale <= 9 ? scale : 6
   }
 
-  /// The difference of two reals as decimals, or nil if they or the result have more than 15 digits.
+  /// The real that is nearest to the difference of two decimals, or nil if one has more than 15 digits.
   static func difference(_ left: Double, _ right: Double) -> Double? {
     guard let first = ShortDecimal(left), let second = ShortDecimal(right) else { return nil }
     return Operation.subtract.apply(first, second)?.real
+      ?? Operation.subtract.apply(left, right, asDecimals: true)
   }
 
   /// The remainder of two reals as decimals, or nil if they have more than 15 digits or the divisor is 0.
@@ -130,6 +151,35 @@ enum DecimalFunctions {
       let divisor = second.units(atScale: scale), divisor != 0
     else { return nil }
     return ShortDecimal(units: dividend % divisor, scale: scale).real
+  }
+
+  /// The real that is nearest to the quotient of two decimals, so that 0.3 / 0.1 is 3.
+  static func quotient(_ left: Double, _ right: Double) -> Double {
+    let rounded = left / right
+    let rest =
+      left.addingProduct(-rounded, right) + (residual(of: left) - rounded * residual(of: right))
+    return rest.isFinite ? rounded + rest / right : rounded
+  }
+
+  private static func computeQuotient(_ call: FunctionCall) throws(SQLError) {
+    let (left, right) = (call.arguments[0], call.arguments[1])
+    let types = (sqlite3_value_numeric_type(left), sqlite3_value_numeric_type(right))
+    if types.0 > SQLITE_FLOAT { try call.connection.requireNumber(left) }
+    if types.1 > SQLITE_FLOAT { try call.connection.requireNumber(right) }
+    guard types.0 != SQLITE_NULL, types.1 != SQLITE_NULL else { return }
+    guard sqlite3_value_double(right) != 0 else { return try call.rejectDivisionByZero() }
+    let isDecimal = sqlite3_value_int(call.arguments[2]) != 0
+    if types == (SQLITE_INTEGER, SQLITE_INTEGER),
+      case let (dividend, divisor) = (sqlite3_value_int64(left), sqlite3_value_int64(right)),
+      case (let whole, false) = dividend.dividedReportingOverflow(by: divisor),
+      !isDecimal || whole.magnitude >= 1 << 53 && whole * divisor == dividend
+    {
+      return call.finish(.integer(whole))
+    }
+    guard types.0 == SQLITE_BLOB || types.1 == SQLITE_BLOB else {
+      return call.finish(.real(quotient(sqlite3_value_double(left), sqlite3_value_double(right))))
+    }
+    try LongDecimalFunctions.divide(call)
   }
 
   /// What a decimal of up to 15 digits has lost by being rounded to `number`. It is 0 for other reals.
@@ -175,11 +225,7 @@ enum DecimalFunctions {
     }
     if longResult == .roundedWithWarning { call.warn(roundedNote) }
     let (first, second) = (sqlite3_value_double(left), sqlite3_value_double(right))
-    switch operation {
-    case .add: call.finish(.real(first + second))
-    case .subtract: call.finish(.real(first - second))
-    case .multiply: call.finish(.real(first * second))
-    }
+    call.finish(.real(operation.apply(first, second, asDecimals: call.connection.isExact)))
   }
 
   /// A value with more places than its scale keeps them, as a fraction of a unit.

@@ -38,6 +38,8 @@ enum LongDecimalFunctions {
   static let fromKey = FunctionCatalog.internalName("from_decimal_key")
   /// Replaces a long decimal with `DecimalDigits.nearest`, or with `comparable` if there is a second argument.
   static let nearest = FunctionCatalog.internalName("nearest")
+  /// Like `nearest`, for a term of an average.
+  static let averaged = FunctionCatalog.internalName("averaged")
   /// Rejects a long decimal.
   static let short = FunctionCatalog.internalName("short")
   /// Takes a number, and optionally the precision and the scale of the cast.
@@ -53,6 +55,12 @@ enum LongDecimalFunctions {
       FunctionCall.run($0, $1, $2) { call in
         guard let digits = call[0].longDecimal else { return call.finishWithFirstArgument() }
         call.finish(.real(call.count == 1 ? digits.nearest : digits.comparable))
+      }
+    },
+    SQLFunction(averaged, 1) {
+      FunctionCall.run($0, $1, $2) { call throws(SQLError) in
+        guard let digits = call[0].longDecimal else { return call.finishWithFirstArgument() }
+        try LongDecimalFunctions.finish(call, rounded: digits.nearest)
       }
     },
     SQLFunction(short, 1) { FunctionCall.run($0, $1, $2, LongDecimalFunctions.requireShort) },
@@ -87,6 +95,34 @@ enum LongDecimalFunctions {
     try call.connection.reject(
       "A sum, difference or product of decimals needs more than \(LongDecimal.digitsMax) digits. "
         + "Use round() on its operands, or cast one to double precision.")
+  }
+
+  /// Gives the nearest real to the quotient of two numbers, one of which is long.
+  static func divide(_ call: FunctionCall) throws(SQLError) {
+    guard let left = DecimalDigits(call[0]), let right = DecimalDigits(call[1]) else { return }
+    guard let divisor = right.units?.magnitude else {
+      return try finish(call, rounded: left.nearest / right.nearest)
+    }
+    var (rest, text) = (UInt128(0), Array((left.isNegative == right.isNegative ? "0" : "-0").utf8))
+    let zeros = repeatElement(UInt8(ascii: "0"), count: 20 + LongDecimal.digitsMax)
+    for digit in left.digits + zeros {
+      let product = rest.multipliedFullWidth(by: 10)
+      let (low, carry) = product.low.addingReportingOverflow(UInt128(digit - UInt8(ascii: "0")))
+      let step = divisor.dividingFullWidth((product.high + (carry ? 1 : 0), low))
+      text.append(UInt8(step.quotient) + UInt8(ascii: "0"))
+      rest = step.remainder
+    }
+    let exponent = left.exponent - left.digits.count - zeros.count + right.scale
+    try finish(
+      call, rounded: Double(String(decoding: text, as: UTF8.self) + "e\(exponent)") ?? .nan)
+  }
+
+  /// Rejects a number that is too large for a real to hold its cents.
+  private static func finish(_ call: FunctionCall, rounded number: Double) throws(SQLError) {
+    guard number.magnitude >= 1e13 else { return call.finish(.real(number)) }
+    try call.reject(
+      "A quotient or an average has about 16 digits, which is too few for this decimal. To accept "
+        + "that, cast it to double precision.")
   }
 
   /// Returns nil if the first argument is NULL.

@@ -24,16 +24,21 @@ enum LongNumbers {
   /// - Parameter json: The digits from which `value` was decoded.
   @inline(always)
   func read(_ value: SQLValue, from json: RawBytes) -> SQLValue? {
-    guard case .real(let real) = value, json.count > 18, self != .rounded, self != .decimal else {
+    guard case .real(let real) = value, json.count > JSONNumber.shortBytesMax, self != .rounded,
+      self != .decimal
+    else {
       return value
     }
     return read(real, spelled: json)
   }
 
   private func read(_ real: Double, spelled json: RawBytes) -> SQLValue? {
-    let count = JSONNumber.significantDigits(of: json)
-    guard count > 17, let digits = DecimalDigits(json) else { return .real(real) }
+    let (count, units) = JSONNumber.significantDigits(of: json)
+    guard count > 15 else { return .real(real) }
     guard self != .verbatim else { return .json(json) }
+    guard count > 17 || !Self.mayBePrinted(real, as: units), let digits = DecimalDigits(json) else {
+      return .real(real)
+    }
     // Some programs print a real with more digits than it needs. Reading those loses nothing.
     var printed = [UInt8](repeating: 0, count: 80)
     let length = withVaList([Int32(min(count, 60) - 1), real]) {
@@ -41,6 +46,18 @@ enum LongNumbers {
     }
     if DecimalDigits(printed.prefix(Int(length)))?.key == digits.key { return .real(real) }
     return self == .approximate ? .real(digits.comparable) : nil
+  }
+
+  /// Whether a program could have printed `real` with these 16 or 17 digits. Some, such as those that use Grisu2,
+  /// round the last digit in either direction.
+  private static func mayBePrinted(_ real: Double, as units: Int64) -> Bool {
+    let (magnitude, half) = (abs(real), Double(units) / 2)
+    // Numbers below 1e-6 or above 1e17 have no exact power, and count as reals.
+    guard magnitude < 4 * half,
+      let power = ShortDecimal.powers.first(where: { magnitude * $0 > half })
+    else { return true }
+    let whole = Int64(magnitude * power)
+    return abs((-Double(whole)).addingProduct(magnitude, power) + Double(whole - units)) < 1
   }
 }
 

@@ -51,6 +51,10 @@ struct FunctionCall {
     try reject("Integer overflow. For an approximate result, cast an operand to double precision.")
   }
 
+  func rejectDivisionByZero() throws(SQLError) {
+    try connection.reject("Division by zero. For NULL instead, divide by nullif(x, 0).")
+  }
+
   func finish(_ text: String) {
     var text = text
     text.withUTF8 { finish(.text(RawBytes($0))) }

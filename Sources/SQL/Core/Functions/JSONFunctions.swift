@@ -7,6 +7,14 @@ enum JSONFunctions {
   static let all = [
     SQLFunction("->", 2) { FunctionCall.run($0, $1, $2, JSONFunctions.arrow) },
     SQLFunction("->>", 2) { FunctionCall.run($0, $1, $2, JSONFunctions.doubleArrow) },
+    // Converts the result of `->` to that of PostgreSQL's `->>`.
+    SQLFunction("json_text", 1) {
+      FunctionCall.run($0, $1, $2) { call in
+        guard let json = call.text(0), json.first != UInt8(ascii: "n") else { return }
+        guard json.first == UInt8(ascii: "\"") else { return call.finish(.text(json)) }
+        SQLValue.decoding(json: json, call.finish)
+      }
+    },
     SQLFunction("json_extract", -1) { FunctionCall.run($0, $1, $2, JSONFunctions.extract) },
     SQLFunction("json_type", 1, 2) { FunctionCall.run($0, $1, $2, JSONFunctions.type) },
     SQLFunction("json_array_length", 1, 2) { FunctionCall.run($0, $1, $2, JSONFunctions.length) },

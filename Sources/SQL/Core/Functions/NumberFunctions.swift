@@ -13,6 +13,7 @@ enum NumberFunctions {
     SQLFunction("exp", 1) { compute($0, $1, $2) { x, _ in exp(x) } },
     SQLFunction("acos", 1) { compute($0, $1, $2) { x, _ in acos(x) } },
     SQLFunction("asin", 1) { compute($0, $1, $2) { x, _ in asin(x) } },
+    SQLFunction("round_even", 1) { compute($0, $1, $2) { x, _ in x.rounded(.toNearestOrEven) } },
     SQLFunction("pow", 2) { compute($0, $1, $2, pow) },
     SQLFunction("power", 2) { compute($0, $1, $2, pow) },
     SQLFunction("mod", 2) {
@@ -86,6 +87,8 @@ struct CompensatedSum: BitwiseCopyable {
     return abs(sum) < abs(error) * (abs(sum) < 1e-18 ? 1e6 : 1e-9) && error.isFinite ? 0 : sum
   }
 
+  func mean(of count: Int64) -> Double { DecimalFunctions.quotient(decimalValue, Double(count)) }
+
   /// Adds the decimal that the number stands for, so that 10.10 and 20.20 give 30.30.
   @inline(always)
   mutating func add(decimal number: Double) {
@@ -118,22 +121,26 @@ struct Sum: BitwiseCopyable {
   }
 
   var total: SQLValue { .real(count == 0 ? 0 : reals.decimalValue) }
-  var mean: SQLValue { count == 0 ? .null : .real(reals.decimalValue / Double(count)) }
+  var mean: SQLValue { count == 0 ? .null : .real(reals.mean(of: count)) }
 
   /// - Parameter sign: -1 removes a value that was added.
   @inline(always)
-  mutating func add(_ argument: OpaquePointer?, sign: Int64 = 1) {
-    let type = sqlite3_value_numeric_type(argument)
+  mutating func add(_ argument: OpaquePointer?, sign: Int64 = 1, _ call: FunctionCall)
+    throws(SQLError)
+  {
+    var type = sqlite3_value_type(argument)
+    if type == SQLITE_TEXT || type == SQLITE_BLOB {
+      try call.connection.requireNumber(argument)
+      type = sqlite3_value_numeric_type(argument)
+    }
     guard type != SQLITE_NULL else { return }
     count += sign
-    if type == SQLITE_INTEGER {
-      reals.add(Double(sign) * sqlite3_value_double(argument))
-    } else {
-      reals.add(decimal: Double(sign) * sqlite3_value_double(argument))
+    guard type == SQLITE_INTEGER else {
       isReal = true
+      return reals.add(decimal: Double(sign) * sqlite3_value_double(argument))
     }
-    guard !isReal else { return }
     let number = sqlite3_value_int64(argument)
+    reals.add(Double(sign) * Double(number))
     let (next, overflow) =
       sign > 0
       ? integers.addingReportingOverflow(number) : integers.subtractingReportingOverflow(number)
@@ -147,8 +154,7 @@ struct Sum: BitwiseCopyable {
     sign: Int64
   ) {
     FunctionCall.run(context, count, arguments) { call throws(SQLError) in
-      try call.connection.requireNumber(call.arguments[0])
-      try call.state(Self.self)?.pointee.add(call.arguments[0], sign: sign)
+      try call.state(Self.self)?.pointee.add(call.arguments[0], sign: sign, call)
     }
   }
 

@@ -2,6 +2,9 @@
 import Glibc
 
 enum JSONNumber {
+  /// Up to this length, an integer or a real holds each number without loss.
+  static var shortBytesMax: Int { 16 }
+
   /// Returns an integer, the nearest real, or the text itself for a number beyond the range of its type.
   @inline(always)
   static func value(of text: RawBytes) -> SQLValue {
@@ -10,7 +13,7 @@ enum JSONNumber {
     var scale = 1.0
     var hasPoint = false
     // Up to 15 digits and their power of ten are exact as doubles, so one division rounds correctly.
-    guard text.count <= 16 else { return longValue(of: text) }
+    guard text.count <= shortBytesMax else { return longValue(of: text) }
     var start = isNegative ? 1 : 0
     if text.count >= 8, let leading = text.word(at: 0).valueOfDigits {
       (digits, start) = (Int64(truncatingIfNeeded: leading), 8)
@@ -41,12 +44,15 @@ enum JSONNumber {
       && Double(String(decoding: trimmed, as: UTF8.self)) != nil
   }
 
-  /// Counts the digits from the first to the last one that is not zero, excluding the exponent.
-  static func significantDigits(of text: RawBytes) -> Int {
-    var (seen, significant) = (0, 0)
+  /// Counts the digits from the first to the last one that is not zero, excluding the exponent. `units` is their
+  /// value if there are at most 18.
+  static func significantDigits(of text: RawBytes) -> (count: Int, units: Int64) {
+    var seen = (count: 0, units: Int64(0))
+    var significant = seen
     for byte in text.prefix(while: { $0 <= UInt8(ascii: "9") }) where byte >= UInt8(ascii: "0") {
-      if seen > 0 || byte != UInt8(ascii: "0") { seen += 1 }
-      if byte != UInt8(ascii: "0") { significant = seen }
+      let digit = Int64(byte &- UInt8(ascii: "0"))
+      if seen.count > 0 || digit != 0 { seen = (seen.count + 1, seen.units &* 10 &+ digit) }
+      if digit != 0 { significant = seen }
     }
     return significant
   }

@@ -287,6 +287,11 @@ extension StatementRewriter {
   }
 
   func expect(_ use: ValueProbe.Use, of origin: NameResolver.Origin) {
+    if connection.isExact, let lookup = origin.expression, lookup.kind == .infix,
+      lookup.name == "->"
+    {
+      noteMistake("The result of -> is JSON, which cannot be ordered. Use ->>.", at: lookup)
+    }
     // Only fields and lookups have a free probe, and can hold a number beyond 64 bits unnoticed.
     if use == .ordered, case .expressions(let arms) = origin,
       arms.count > 1 || rewriteLookup(arms[0]) == nil

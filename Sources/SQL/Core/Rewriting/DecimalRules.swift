@@ -34,7 +34,13 @@ extension StatementRewriter {
       operation.name != "-" || !operands.allSatisfy(mayBeText)
     else { return false }
     return operands.allSatisfy { ![.instant, .duration, .floating].contains(kinds[$0]) }
+      && !operands.contains(where: isFloatCast)
       && !operands.allSatisfy { Int64($0.name) != nil || ["_offset", "_shard"].contains($0.name) }
+  }
+
+  /// The binder casts each floating-point operand.
+  func isFloatCast(_ value: Expression) -> Bool {
+    value.withoutParentheses.kind == .cast && SQLType.isFloating(value.withoutParentheses.name)
   }
 
   func rewriteExactOperation(_ expression: Expression) {
@@ -52,7 +58,10 @@ extension StatementRewriter {
 
   /// Arithmetic would round an undeclared integer beyond 64 bits.
   func expectShort(_ operand: Expression) {
-    if connection.isExact, !mayBeLong(operand) { expect(.ordered, of: names.origin(of: operand)) }
+    guard connection.isExact, !mayBeLong(operand), case let origin = names.origin(of: operand),
+      origin.expression?.name != "->"
+    else { return }
+    expect(.ordered, of: origin)
   }
 
   /// Does nothing unless the call of `sum` or `total` adds decimals in a format 1 view.

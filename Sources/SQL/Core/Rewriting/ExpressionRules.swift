@@ -21,6 +21,12 @@ extension StatementRewriter {
     switch operation.name {
     case "->", "->>": rewriteLookup(operation)
     case "+", "-": rewriteSum(operation)
+    case "/" where connection.isExact && !operation.children.contains(where: isFloatCast):
+      let isDecimal = operation.children.contains(where: isDecimal)
+      edits.replace(operation.token, with: ",")
+      edits.wrap(
+        operation.range, DecimalFunctions.divide + "(", ", \(isDecimal ? 1 : 0))", isInnermost: true
+      )
     case "*", "/", "%":
       for operand in [left, right] {
         if operation.name == "%" { expectShort(operand) }

@@ -33,7 +33,7 @@ final class GroupTable {
 
   private let termCount: Int
   /// Each function, and the distance in words from its state to the key.
-  private let slots: [(function: Function, distance: Int)]
+  private let slots: UnsafeMutableBufferPointer<(function: Function, distance: Int)>
   private let bytesMax: Int
   /// The states and then the key of each group, in words. They are adjacent because cache misses limit the speed.
   private var entries = HeapBytes()
@@ -46,8 +46,9 @@ final class GroupTable {
   /// - Parameter functions: Not empty.
   init(termCount: Int, functions: [Function]) {
     self.termCount = termCount
-    slots = functions.indices.map { index in
-      (functions[index], functions[index...].reduce(0) { $0 + $1.stateWords })
+    slots = .allocate(capacity: functions.count)
+    for index in functions.indices {
+      slots[index] = (functions[index], functions[index...].reduce(0) { $0 + $1.stateWords })
     }
     let limit = Int(sqlite3_hard_heap_limit64(-1))
     bytesMax = limit > 0 ? min(limit / 8, 1 << 30) : 32 << 20
@@ -63,6 +64,7 @@ final class GroupTable {
     entries.free()
     key.free()
     buckets.deallocate()
+    slots.deallocate()
   }
 
   /// Takes the terms and then one argument for each function. The result is false if SQLite does not need the row.
@@ -89,8 +91,7 @@ final class GroupTable {
       switch function {
       case .count: state(Int64.self, of: bucket, distance).pointee += 1
       case .sum, .total, .avg:
-        try call.connection.requireNumber(argument)
-        state(Sum.self, of: bucket, distance).pointee.add(argument)
+        try state(Sum.self, of: bucket, distance).pointee.add(argument, call)
       case .decimalSum:
         try DecimalSum.add(argument, to: state(UInt64.self, of: bucket, distance), call)
       case .min, .max:

@@ -4,7 +4,7 @@ import Wire
 extension StatementRewriter {
   enum DecimalForm {
     /// These are the functions of `LongDecimalFunctions`.
-    case key, nearest, comparable, short
+    case key, nearest, comparable, averaged, short
     /// A cast to `NUMERIC`, which makes SQLite convert the text that the value is compared with.
     case numeric
 
@@ -12,6 +12,7 @@ extension StatementRewriter {
       switch self {
       case .key: LongDecimalFunctions.key + "("
       case .nearest, .comparable: LongDecimalFunctions.nearest + "("
+      case .averaged: LongDecimalFunctions.averaged + "("
       case .short: LongDecimalFunctions.short + "("
       case .numeric: "CAST("
       }
@@ -26,7 +27,10 @@ extension StatementRewriter {
       concat concat_ws count decimal_sum decimal_text json json_array json_insert json_object \
       json_quote json_replace json_set nullif quote
       """
-  ).union([LongDecimalFunctions.key, LongDecimalFunctions.nearest, LongDecimalFunctions.short])
+  ).union([
+    LongDecimalFunctions.key, LongDecimalFunctions.nearest, LongDecimalFunctions.averaged,
+    LongDecimalFunctions.short,
+  ])
   /// Rounding would give these a result that looks exact.
   private static let shortCalls = Set(
     words:
@@ -76,6 +80,8 @@ extension StatementRewriter {
       return give(.key, to: children.dropFirst(3).filter(mayBeLong))
     case (.call, _) where Self.exactCalls.contains(parent.name): return
     case (.infix, "||"), (.postfix, _): return
+    case (.infix, "/") where !children.contains(where: isFloatCast): return
+    case (.call, "avg"): form = .averaged
     case (.cast, _) where kinds[parent] == .text || isDecimalCast(parent): return
     case (.call, _) where Self.shortCalls.contains(parent.name), (.infix, "%"), (.row, _):
       form = .short

@@ -178,6 +178,9 @@ enum RewriteFunctions {
       }
       if role == .seconds { try call.reject(comparedTextNote) }
       try call.connection.requireNumber(call.arguments[0])
+    // SQLite's own conversion does not always find the nearest real.
+    case (.json(let digits), .number) where JSONNumber.isSpelled(by: digits):
+      return call.finish(JSONNumber.value(of: digits))
     case (.json, _), (.blob, _): try call.connection.requireNumber(call.arguments[0])
     case (.integer(let number), .milliseconds)
     where recentSeconds.contains(number) && !number.isMultiple(of: CalendarUnit.day):
@@ -222,25 +225,16 @@ enum RewriteFunctions {
     try call.finish(bySQLite: "SELECT ?1 - ?2")
   }
 
-  /// SQLite's `/`, or its `%` if the third argument is 1, except that a division by zero is an error.
+  /// The `/` of reals, or SQLite's `%` if the third argument is 1. A division by zero is an error.
   private static func computeQuotient(_ call: FunctionCall) throws(SQLError) {
     let (left, right) = (call.arguments[0], call.arguments[1])
     let types = (sqlite3_value_numeric_type(left), sqlite3_value_numeric_type(right))
     guard types.0 != SQLITE_NULL, types.1 != SQLITE_NULL else { return }
-    guard sqlite3_value_double(right) != 0 else {
-      return try call.connection.reject(
-        "Division by zero. For NULL instead, divide by nullif(x, 0).")
-    }
+    guard sqlite3_value_double(right) != 0 else { return try call.rejectDivisionByZero() }
     if sqlite3_value_int(call.arguments[2]) != 0 {
       let (rest, overflow) = sqlite3_value_int64(left).remainderReportingOverflow(
         dividingBy: sqlite3_value_int64(right))
       return call.finish(.integer(overflow ? 0 : rest))
-    }
-    if types == (SQLITE_INTEGER, SQLITE_INTEGER),
-      case (let quotient, false) = sqlite3_value_int64(left).dividedReportingOverflow(
-        by: sqlite3_value_int64(right))
-    {
-      return call.finish(.integer(quotient))
     }
     call.finish(.real(sqlite3_value_double(left) / sqlite3_value_double(right)))
   }

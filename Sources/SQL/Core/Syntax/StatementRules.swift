@@ -105,9 +105,15 @@ extension SyntaxTree {
     }
   }
 
-  /// Checks the literal patterns, paths and time zones, which would otherwise fail only when a record reaches them.
+  /// Checks the literal patterns, paths, units and zones, which would otherwise fail only when a record reaches them.
   func checkLiteralArguments() throws(SQLError) {
     for value in expressions where value.kind == .call || value.kind == .infix {
+      if value.name == "date_trunc", let index = value.children.first?.token,
+        tokens[index].kind == .string,
+        Array(tokens[index].text.utf8).withUnsafeBytes({ TimeFunctions.size(.text($0)) }) == nil
+      {
+        throw text.error(TimeFunctions.unknownUnit, at: index)
+      }
       let position = value.kind == .infix ? 1 : FunctionCatalog.checkedArguments[value.name]
       guard let position, let index = value.children.dropFirst(position).first?.token,
         tokens[index].kind == .string, case let literal = tokens[index].text

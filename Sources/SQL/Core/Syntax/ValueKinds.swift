@@ -39,14 +39,14 @@ package final class ValueKinds {
       abs array_contains avg bucket_wait cast_boolean cast_whole ceil ceiling count cume_dist \
       date_part dense_rank enum_position exp floor instr interval_part money_amount percentile_at \
       json_array_length julianday length ln log log10 log2 median mod ntile percent_rank \
-      percentile pow power random rank round row_number sign sqrt stddev stddev_pop stddev_samp \
-      sum total trunc unicode unixepoch var_pop var_samp variance
+      percentile pow power random rank round round_even row_number sign sqrt stddev stddev_pop \
+      stddev_samp sum total trunc unicode unixepoch var_pop var_samp variance
       """)
   private static let textFunctions = Set(
     words:
       """
-      concat concat_ws decimal_text format group_concat hex json_type lower ltrim printf \
-      regexp_extract regexp_replace rtrim sha256 split_part strftime text_left text_right \
+      concat concat_ws decimal_text format group_concat hex json_text json_type lower ltrim \
+      printf regexp_extract regexp_replace rtrim sha256 split_part strftime text_left text_right \
       text_slice time trim typeof unicode_lower unicode_upper upper
       """)
   private static let timeTextFunctions = Set(

@@ -252,7 +252,7 @@ final class IndexedCopy: RowSupply {
       let slot = plan.scanner.pointee.slots[plan.slotOfField[column - TableColumns.firstField]]
       // A decimal must find an equal number that the statement then rejects, instead of missing it.
       let isRejected =
-        slot.value.count > 18
+        slot.value.count > JSONNumber.shortBytesMax
         && plan.constraints.contains { $0.column == column && $0.comparison == .equal }
         && SQLValue.decoding(json: slot.value) {
           slot.longNumbers.read($0, from: slot.value) == nil

@@ -176,7 +176,7 @@ private struct JSONEachCursor {
       .atom where JSONMembers(node.value) == nil:
       let name = column == .atom ? "atom" : "value"
       let isRead = SQLValue.decoding(json: node.value) { value in
-        guard node.value.count > 18, connection.isExact else {
+        guard node.value.count > JSONNumber.shortBytesMax, connection.isExact else {
           value.setResult(of: context)
           return true
         }

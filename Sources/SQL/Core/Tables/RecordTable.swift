@@ -193,21 +193,30 @@ private struct RecordCursor {
       isScanned = true
     }
     let json = scanner.pointee.slots[slot].value
-    let longNumbers = scanner.pointee.slots[slot].longNumbers
-    var status = SQLITE_OK
-    SQLValue.decoding(json: json, mayBeLong: longNumbers == .decimal) { value in
-      switch value {
-      case .json where json[0] <= UInt8(ascii: "9") && scanner.pointee.slots[slot].isOrdered:
-        status = SQLITE_MISMATCH
-      case .real:
-        if let number = longNumbers.read(value, from: json) { return number.setResult(of: context) }
-        status = SQLITE_MISMATCH
-      case .text: scanner.pointee.slots[slot].hasReadText = true
-      default: break
-      }
+    if json.first ?? .max <= UInt8(ascii: "9"), json[0] != UInt8(ascii: "\"") {
+      return Self.setResult(of: context, number: scanner.pointee.slots[slot])
+    }
+    SQLValue.decoding(json: json) { value in
+      if case .text = value { scanner.pointee.slots[slot].hasReadText = true }
       value.setResult(of: context)
     }
-    return status
+    return SQLITE_OK
+  }
+
+  @inline(always)
+  private static func setResult(of context: OpaquePointer?, number slot: FieldScanner.Slot) -> Int32
+  {
+    guard slot.longNumbers != .decimal else {
+      SQLValue.decoding(json: slot.value, mayBeLong: true) { $0.setResult(of: context) }
+      return SQLITE_OK
+    }
+    let value = JSONNumber.value(of: slot.value)
+    if case .json = value, slot.isOrdered { return SQLITE_MISMATCH }
+    guard let number = slot.longNumbers.read(value, from: slot.value) else {
+      return SQLITE_MISMATCH
+    }
+    number.setResult(of: context)
+    return SQLITE_OK
   }
 
   private static func setResult(of context: OpaquePointer?, metadata column: Int, of row: RecordRow)

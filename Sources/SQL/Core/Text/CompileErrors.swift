@@ -23,6 +23,11 @@ extension SchemaDiscovery {
       return text.error(
         "Wrong number of arguments for \(name).", at: index ?? call(of: String(name.dropLast(2))))
     }
+    if message.hasPrefix("misuse of aggregate") {
+      return text.error(
+        SQLText.sentence(message)
+          + " To filter groups, use HAVING. To nest aggregates, use a subquery.", at: index)
+    }
     if let name = message.removing(prefix: "ambiguous column name: ") {
       guard !sqliteMessage.hasSuffix(TableColumns.starName) else {
         return text.error(

@@ -52,6 +52,8 @@ extension SQLText {
     case (_, "rlike"), (_, "similar"): return "Use text ~ pattern."
     case (_, "#") where word(1).hasPrefix(">"), (_, "@") where word(1) == ">":
       return "Read nested values with x->>'$.a.b'."
+    case (_, "?"): return "To test for a member, write x->'name' IS NOT NULL."
+    case ("except", "all"), ("intersect", "all"): return "Only UNION supports ALL."
     case ("interval", _): return "Put the quantity in quotes, as in interval '1 hour'."
     case ("emit", _), (_, "emit"):
       return "Omit EMIT. A view or continuous query always emits its results. To follow a "

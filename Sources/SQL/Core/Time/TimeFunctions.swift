@@ -65,12 +65,13 @@ enum TimeFunctions {
     }
   }
 
+  static let unknownUnit =
+    "The first argument of date_trunc() must be 'second', 'minute', 'hour', 'day', 'week', "
+    + "'month', 'quarter' or 'year'."
+
   private static func truncate(_ call: FunctionCall) throws(SQLError) {
     guard case .text = call[0], let unit = size(call[0]) else {
-      throw SQLError(
-        .failed,
-        "The first argument of date_trunc() must be 'second', 'minute', 'hour', 'day', 'week', "
-          + "'month', 'quarter' or 'year'.")
+      throw SQLError(.failed, unknownUnit)
     }
     guard let zone = try zone(of: call, at: 2), let time = try time(of: call, at: 1, in: zone),
       let start = try start(of: unit, containing: time, in: zone, call)
@@ -130,7 +131,7 @@ enum TimeFunctions {
         + "them by 1000.")
   }
 
-  private static func size(_ value: SQLValue) -> CalendarUnit? {
+  static func size(_ value: SQLValue) -> CalendarUnit? {
     if let size = if case .integer(let number) = value { number } else { duration(value) } {
       return size > 0 ? .milliseconds(size) : nil
     }

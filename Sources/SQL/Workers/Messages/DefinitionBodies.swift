@@ -159,6 +159,7 @@ extension ContinuousPlan: MessageStruct {
     code(&stages)
     code(&readsClock)
     code(&fieldQuestions)
+    code(&hiddenFields)
     code.require(inputs.first?.role == .source)
   }
 }

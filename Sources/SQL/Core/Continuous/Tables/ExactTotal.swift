@@ -112,7 +112,7 @@ struct ExactTotal {
     guard function.isSpread else {
       var decimal = CompensatedSum(rounded: 0, error: squares.value)
       for part in sum.parts { decimal.add(part) }
-      return .real(decimal.decimalValue / (function == .avg ? Double(count) : 1))
+      return .real(function == .avg ? decimal.mean(of: count) : decimal.decimalValue)
     }
     var spread = ExactSum()
     for part in squares.parts { spread.add(part, times: Double(count)) }

@@ -269,6 +269,9 @@ final class GroupDeltas: DeltaSink {
       if var cause = group.cause {
         cause.message = "The record counts, but its group now has no row. \(error.message)"
         output.result.rejected.append(cause)
+      } else {
+        statement.connection.notes.insert(
+          "A total could not be computed while it had no input. \(error.message)")
       }
       row.clear()
     }

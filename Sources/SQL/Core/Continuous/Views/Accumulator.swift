@@ -88,7 +88,7 @@ struct Accumulator {
     return switch function {
     case .count: .integer(count)
     case .total: real(reals.decimalValue)
-    case .avg: count == 0 ? .null : real(reals.decimalValue / Double(count))
+    case .avg: count == 0 ? .null : real(reals.mean(of: count))
     case .sum where count > 0 && value.isNull: real(reals.decimalValue)
     case .decimalSum: count == 0 ? .null : FixedDecimal(stored: value).result(adding: reals.value)
     case _ where function.isSpread: OwnedValue(function.result(of: variance))

@@ -337,8 +337,11 @@ struct AggregatePlan {
     let isLong = longAggregates[token]?.last == true
     let isDecimalKey = isLong && (function == .min || function == .max)
     if isLong, function == .sum { function = .decimalSum }
-    if isDecimalKey || isLong && (function.hasRank || function.isSpread) {
-      let conversion = function.isSpread ? LongDecimalFunctions.nearest : LongDecimalFunctions.key
+    if isDecimalKey || isLong && (function.hasRank || function.isSpread || function == .avg) {
+      let conversion =
+        function == .avg
+        ? LongDecimalFunctions.averaged
+        : function.isSpread ? LongDecimalFunctions.nearest : LongDecimalFunctions.key
       inputs[inputs.count - 1] = "\(conversion)(\(inputs[inputs.count - 1]))"
     }
     let scale = scalesOfSums[token]

@@ -1,0 +1,84 @@
+// Chooses the conversions that PostgreSQL applies to operands without a cast.
+import Wire
+
+extension Binder {
+  private static let textConsumers = Set(
+    words:
+      """
+      btrim char_length character_length left length lower ltrim position regexp_replace replace \
+      right rtrim split_part starts_with string_agg strpos substr substring trim upper
+      """)
+
+  /// Fills `conversions` for the operands of `parent`, before they are bound.
+  func convertOperands(of parent: Expression) {
+    let operands = parent.children
+    switch (parent.kind, parent.name) {
+    case (.call, _) where Self.textConsumers.contains(parent.name):
+      convert(operands.filter { types[$0] == .paddedText }, with: "rtrim")
+      readAsText(operands.prefix(1))
+    case (.call, "concat"), (.call, "concat_ws"), (.infix, "||"), (.infix, "like"),
+      (.infix, "ilike"), (.infix, "~"):
+      readAsText(operands)
+    case (.cast, _) where types[parent] == .text: readAsText(operands)
+    case (.conditional, _) where tokens[parent.token + 1].syntax != "when":
+      let compared = operands.filter { operand in !parent.branches.contains { $0 === operand } }
+      compareByKey(compared)
+      compareAsText(compared)
+    case (.infix, _) where operands[1].kind == .quantifier:
+      let (query, list) = (operands[1].query, operands[1].children.first?.withoutParentheses)
+      guard query != nil || list?.kind == .array else { break }
+      compareByKey([operands[0]] + (list?.children ?? []), and: query)
+    case (.membership, _) where parent.query != nil: compareByKey(operands, and: parent.query)
+    case (.infix, _) where parent.isComparison, (.membership, _), (.between, _):
+      compareAsText(operands)
+    default: break
+    }
+  }
+
+  /// The function that gives equal values of this type the same result, unless they have the same text anyway.
+  func equalityKey(of values: [Expression]) -> String? {
+    values.lazy.compactMap { value -> String? in
+      switch self.types[value] {
+      case .paddedText: "rtrim"
+      case .money: "money_amount"
+      case .time, .interval: "interval_ms"
+      default: nil
+      }
+    }.first
+  }
+
+  private func convert(_ values: [Expression], with function: String) {
+    for value in values { conversions[ObjectIdentifier(value)] = function }
+  }
+
+  private func compareByKey(_ operands: [Expression], and query: Query? = nil) {
+    let all = operands + (query?.selects.compactMap { $0.results.first?.expression } ?? [])
+    guard let function = equalityKey(of: all), !all.contains(where: { $0.kind == .row }) else {
+      return
+    }
+    convert(all.filter { types[$0] != .duration }, with: function)
+  }
+
+  /// `->>` converts a value like a field, but PostgreSQL gives its text.
+  private func readAsText(_ operands: some Sequence<Expression>) {
+    guard !isTicket else { return }
+    convert(
+      operands.map(\.withoutParentheses).filter { $0.kind == .infix && $0.name == "->>" },
+      with: "json_text")
+  }
+
+  /// Makes `j->>'paid' = 'true'` match a boolean in a declared JSON column. Other text keeps the use of indexes.
+  private func compareAsText(_ operands: [Expression]) {
+    let spellsValue = operands.compactMap(literal).contains {
+      Array($0.utf8).withUnsafeBytes(RewriteFunctions.number) != nil
+    }
+    guard spellsValue else { return }
+    readAsText(
+      operands.filter { operand in
+        let path = sequence(first: operand.withoutParentheses) {
+          $0.children.first?.withoutParentheses
+        }
+        return path.first { !$0.name.hasPrefix("->") }.flatMap(types.column(of:)) != nil
+      })
+  }
+}
