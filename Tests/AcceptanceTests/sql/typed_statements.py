@@ -100,11 +100,13 @@ FORMS = {
         "{text}::varchar(2)", "({decimal_column} + {int_literal})::text", "round({decimal}, 2)::text",
         "('$' || {decimal_column} * {decimal_literal})", "coalesce({decimal_column}, 0)::text",
         "lower({char_column})", "right({char_column}, 1)", "replace({char_column}, ' ', '_')", "concat({bool})",
-        "({json_column}->>'k')::text", "({json_column}->>'k' || '')", "('@' || {instant_column})",
-        "({local_column}::text || '.')"],
+        "({json_column}->>'k')::text", "({json_column}->>'k' || '')", "concat('@', {instant})",
+        "({local}::text || '.')", "format('%s.%s', {decimal_column}, {bool})", "{local}::time::text",
+        "({double_column} * 2)::text", "regexp_replace({text}, 'a', '[\\&]')"],
     "instant": [
         "({instant} + interval {step_literal})", "({instant} - interval {step_literal})",
-        "date_trunc({unit_literal}, {instant})", "({local_column} AT TIME ZONE {zone_literal})", "{date}::timestamptz"],
+        "date_trunc({unit_literal}, {instant})", "({local_column} AT TIME ZONE {zone_literal})", "{date}::timestamptz",
+        "coalesce({date_column}, {instant})"],
     "local": [
         "({local} + interval {step_literal})", "({date} - interval {step_literal})",
         "({instant} AT TIME ZONE {zone_literal})", "date_trunc({unit_literal}, {local})"],
@@ -115,6 +117,7 @@ FORMS = {
         *(f"(nullif({{{kind}_column}}, {{{kind}_literal}}) IS NULL)" for kind in DECLARED),
         "({char_column} = ANY (ARRAY[{char_literal}, {char_literal}]))", "({json_column}->>'k' LIKE 't%')",
         "({json_column}->>'k' {operator_literal} {member_literal})", "({decimal} / {divisor_literal} = 3)",
+        "(-{interval_column} < interval '-1 hour')", "({long_column} = {double_column})",
         "({bool} AND {bool})", "({bool} OR {bool})", "(NOT {bool})", "({bool} IS NOT TRUE)", "({text} IS NULL)",
         "({int} {operator_literal} {decimal})", "({int_column} IN ({quoted_literal}, {quoted_literal}))",
         "({int} IS DISTINCT FROM {int})", "({long_column} {operator_literal} {decimal})",
@@ -177,6 +180,10 @@ VIEWS = [
     "SELECT count(*) AS n, lower(a.email) AS x FROM orders a GROUP BY a.email",
     "SELECT a.id, b.id AS x FROM orders a JOIN customers b ON b.email = a.email",
     "SELECT a.id, {double_column} / 0.1 + 0.2 AS x, ({long_column} / 1e9)::float8 AS approximate FROM orders a",
+    "SELECT a.id FROM orders a WHERE a.due IN (SELECT b.at FROM customers b) OR a.share IN "
+    "(SELECT b.weight FROM customers b)",
+    "SELECT {date} AS x FROM orders a UNION SELECT {other local} FROM customers b",
+    "SELECT string_agg(DISTINCT a.name, ',') AS x FROM orders a WHERE {bool}",
     "SELECT a.id FROM orders a WHERE a.code IN (SELECT b.name FROM customers b) OR a.delay IN "
     "(SELECT b.delay FROM customers b WHERE {other bool})",
     "SELECT a.id FROM orders a WHERE a.email IN (SELECT b.email FROM customers b WHERE {other bool})",

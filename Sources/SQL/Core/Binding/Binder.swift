@@ -29,8 +29,8 @@ final class Binder {
   var lowercasedResults: Set<ObjectIdentifier> = []
   /// The quoted literals in a `CASE`, `coalesce` or similar form that also has a number, with the type of that number.
   private var quotedNumbers: [ObjectIdentifier: SQLType] = [:]
-  /// The function that converts each value for its consumer. See `convertOperands`.
-  var conversions: [ObjectIdentifier: String] = [:]
+  /// How values are converted for their consumers. See `convertOperands`.
+  var conversions: [ObjectIdentifier: Conversion] = [:]
   /// The number of each `?`, if some form changes the order of expressions.
   private(set) var parameterNumbers: [Int: Int] = [:]
 
@@ -136,9 +136,11 @@ final class Binder {
 
   private func converted(_ value: Expression) throws(SQLError) -> Fragment {
     convertOperands(of: value)
-    guard let function = conversions[ObjectIdentifier(value)] else { return try bind(value) }
-    guard function == "json_text" else { return "\(function)(\(try bind(value)))" }
-    return "json_text(\(value.children[0]) -> \(value.children[1]))"
+    return switch conversions[ObjectIdentifier(value)] {
+    case nil: try bind(value)
+    case .around(let prefix, let suffix): "\(prefix)\(try bind(value))\(suffix)"
+    case .lookupText: "json_text(\(value.children[0]) -> \(value.children[1]))"
+    }
   }
 
   private func bind(_ value: Expression) throws(SQLError) -> Fragment {
@@ -174,12 +176,13 @@ final class Binder {
         source(value.range, with: try holes(value.children) + clauses(of: value))
       }
     return mixesSpellings(ValueKinds.alternatives(of: value))
-      ? canonicalTime(whole, like: value) : whole
+      ? canonicalTime(whole, of: types[value]) : whole
   }
 
   /// Whether these times can have different spellings: that of their source, and those of functions.
   func mixesSpellings(_ values: [Expression]) -> Bool {
     let times = values.filter { $0.name != "null" }
+    if types.widestTime(of: times) != nil { return true }
     guard times.count > 1, case let type = types[times[0]],
       type == .timestamp || type == .timestamptz,
       times.allSatisfy({ types[$0] == type })
@@ -193,8 +196,8 @@ final class Binder {
       || ValueKinds.alternatives(of: value).contains(where: hasStoredSpelling)
   }
 
-  func canonicalTime(_ time: Fragment, like value: Expression) -> Fragment {
-    "cast_time(\(time), '\(String(describing: types[value]))')"
+  func canonicalTime(_ time: Fragment, of type: SQLType) -> Fragment {
+    "cast_time(\(time), '\(String(describing: type))')"
   }
 
   /// The subquery, filter and window of an expression.

@@ -73,37 +73,15 @@ extension Binder {
     case .text, .paddedText:
       guard let length = tokens[cast.typeTokens].first(where: { $0.kind == .number }) else {
         return isStandard
-          ? source(cast.range, with: [(operand.range, asText(operand))])
-          : "CAST(\(asText(operand)) AS TEXT)"
+          ? source(cast.range, with: [(operand.range, try asText(operand))])
+          : "CAST(\(try asText(operand)) AS TEXT)"
       }
-      return "substr(CAST(\(asText(operand)) AS TEXT), 1, \(length.text))"
+      return "substr(CAST(\(try asText(operand)) AS TEXT), 1, \(length.text))"
     case .number where types[operand] == .money:
       return "CAST(money_amount(\(operand)) AS \(typeName))"
     default: break
     }
     return isStandard ? nil : "CAST(\(value) AS \(typeName))"
-  }
-
-  /// Returns a value that SQLite converts to the same text as PostgreSQL.
-  func asText(_ value: Expression) -> Fragment {
-    if case let scale = types.scale(of: value) ?? 0,
-      scale > 0 || types.column(of: value)?.scale != nil
-    {
-      return "decimal_text(\(value), \(String(scale)))"
-    }
-    if case let inner = value.withoutParentheses, inner.kind == .call, inner.name == "coalesce",
-      inner.children.contains(where: { types.scale(of: $0) ?? 0 > 0 })
-    {
-      return "coalesce(\(inner.children.map { "CAST(\(asText($0)) AS TEXT)" as Fragment }))"
-    }
-    return switch types[value] {
-    case .boolean: "CASE \(value) WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
-    case .paddedText: "rtrim(\(value))"
-    case .timestamp where types.column(of: value) != nil,
-      .timestamptz where types.column(of: value) != nil:
-      "(replace(rtrim(rtrim(cast_time(\(value), 'timestamp'), '0'), '.'), 'T', ' ') || '\(types[value] == .timestamp ? "" : "+00")')"
-    default: "\(value)"
-    }
   }
 
   // MARK: Calls
@@ -163,13 +141,10 @@ extension Binder {
       return source(call.range, with: try [(first.range, folded(first))] + clauses(of: call))
     case "round" where arguments.count == 1 && types.isFloating(first):
       return "round_even(\(first))"
-    case "concat", "concat_ws":
-      let converted = arguments.map { value -> Hole in
-        let initial: Fragment = "substr(\(asText(value)), 1, 1)"
-        let isFlag = types[value] == .boolean
-        return (
-          value.range, isFlag ? initial : types[value] == .number ? asText(value) : "\(value)"
-        )
+    case "concat", "concat_ws",
+      "format" where hasOnlyTextSpecifiers(first):
+      let converted = try arguments.map { value throws(SQLError) in
+        (value.range, try asOutput(value))
       }
       return source(call.range, with: converted)
     case "greatest", "least":
@@ -287,7 +262,12 @@ extension Binder {
     if order.isEmpty, call.name.contains("group") { return nil }
     // Without an order, PostgreSQL sorts the values of DISTINCT.
     let isDistinct = tokens[call.token + 2].syntax == "distinct"
-    var keys: [Fragment] = isDistinct && order.isEmpty ? [folded(arguments[0])] : []
+    guard !isDistinct || !hasManySpellings(arguments[0]) else {
+      throw error(
+        "\(call.name)(DISTINCT ...) does not support this type. Cast it to text.", at: call)
+    }
+    let ownKey = isDeclaredText(arguments[0]) ? textKey("\(arguments[0])") : "\(arguments[0])"
+    var keys: [Fragment] = isDistinct && order.isEmpty ? [ownKey] : []
     var flags = (isDistinct ? "u" : "-") + (keys.isEmpty ? "" : "a")
     for term in order {
       keys.append(try sortKey(term.expression, as: types[term.expression]))

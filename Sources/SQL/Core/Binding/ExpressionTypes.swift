@@ -137,7 +137,16 @@ final class ExpressionTypes {
     SQLType(words: names.tokens[cast.typeTokens].map(\.text.asciiLowercased))
   }
 
+  /// The type to which PostgreSQL converts these values, or nil unless they have different types of time.
+  func widestTime(of values: [Expression]) -> SQLType? {
+    let present = [SQLType.timestamptz, .timestamp, .date].filter { type in
+      values.contains { self[$0] == type }
+    }
+    return present.count > 1 ? present[0] : nil
+  }
+
   private func common(_ values: [Expression]) -> SQLType {
+    if values.count > 1, let time = widestTime(of: values) { return time }
     let type = values.lazy.map { self[$0] }.first { $0 != .unknown } ?? .unknown
     return type == .integer ? numeric(values.filter { $0.name != "null" }) : type
   }

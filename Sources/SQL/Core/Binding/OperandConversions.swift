@@ -9,17 +9,27 @@ extension Binder {
       right rtrim split_part starts_with string_agg strpos substr substring trim upper
       """)
 
+  enum Conversion {
+    /// Any fixed text around the value.
+    case around(prefix: String, suffix: String)
+    /// See `readAsText`.
+    case lookupText
+
+    static func call(_ function: String) -> Self { .around(prefix: function + "(", suffix: ")") }
+  }
+
   /// Fills `conversions` for the operands of `parent`, before they are bound.
   func convertOperands(of parent: Expression) {
     let operands = parent.children
     switch (parent.kind, parent.name) {
     case (.call, _) where Self.textConsumers.contains(parent.name):
-      convert(operands.filter { types[$0] == .paddedText }, with: "rtrim")
+      convert(operands.filter { types[$0] == .paddedText }, with: .call("rtrim"))
       readAsText(operands.prefix(1))
     case (.call, "concat"), (.call, "concat_ws"), (.infix, "||"), (.infix, "like"),
       (.infix, "ilike"), (.infix, "~"):
       readAsText(operands)
     case (.cast, _) where types[parent] == .text: readAsText(operands)
+    case (.prefix, "-"): compareByKey(operands)
     case (.conditional, _) where tokens[parent.token + 1].syntax != "when":
       let compared = operands.filter { operand in !parent.branches.contains { $0 === operand } }
       compareByKey(compared)
@@ -31,6 +41,7 @@ extension Binder {
     case (.membership, _) where parent.query != nil: compareByKey(operands, and: parent.query)
     case (.infix, _) where parent.isComparison, (.membership, _), (.between, _):
       compareAsText(operands)
+      compareAsFloats(operands)
     default: break
     }
   }
@@ -47,16 +58,26 @@ extension Binder {
     }.first
   }
 
-  private func convert(_ values: [Expression], with function: String) {
-    for value in values { conversions[ObjectIdentifier(value)] = function }
+  private func convert(_ values: [Expression], with conversion: Conversion) {
+    for value in values { conversions[ObjectIdentifier(value)] = conversion }
   }
 
   private func compareByKey(_ operands: [Expression], and query: Query? = nil) {
     let all = operands + (query?.selects.compactMap { $0.results.first?.expression } ?? [])
-    guard let function = equalityKey(of: all), !all.contains(where: { $0.kind == .row }) else {
-      return
+    guard !all.contains(where: { $0.kind == .row }) else { return }
+    if let function = equalityKey(of: all) {
+      convert(all.filter { types[$0] != .duration }, with: .call(function))
+    } else if types.widestTime(of: all) != nil {
+      convert(all, with: .around(prefix: "cast_time(", suffix: ", 'timestamptz')"))
     }
-    convert(all.filter { types[$0] != .duration }, with: function)
+    compareAsFloats(all)
+  }
+
+  /// A long decimal is rounded to be compared with a floating-point number.
+  private func compareAsFloats(_ operands: [Expression]) {
+    let long = operands.filter { types.column(of: $0)?.mayBeLong == true }
+    guard !long.isEmpty, operands.contains(where: { types.isFloating($0) }) else { return }
+    convert(long, with: .around(prefix: "CAST(", suffix: " AS double)"))
   }
 
   /// `->>` converts a value like a field, but PostgreSQL gives its text.
@@ -64,7 +85,7 @@ extension Binder {
     guard !isTicket else { return }
     convert(
       operands.map(\.withoutParentheses).filter { $0.kind == .infix && $0.name == "->>" },
-      with: "json_text")
+      with: .lookupText)
   }
 
   /// Makes `j->>'paid' = 'true'` match a boolean in a declared JSON column. Other text keeps the use of indexes.

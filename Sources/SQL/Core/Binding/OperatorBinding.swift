@@ -31,9 +31,10 @@ extension Binder {
       return "\(types[left] == .timestamp ? "from_local" : "to_local")(\(left), \(right))"
     case "||":
       // SQLite would join the text before it computes.
-      let operands: [Hole] = [left, right].map { operand in
+      let operands: [Hole] = try [left, right].map { operand throws(SQLError) in
         let computes = operand.kind == .infix && !["||", "->", "->>"].contains(operand.name)
-        return (operand.range, computes ? "(\(asText(operand)))" : asText(operand))
+        let text = try asText(operand)
+        return (operand.range, computes ? "(\(text))" : text)
       }
       return source(operation.range, with: operands)
     case "+", "-": return try bind(sum: operation)
@@ -112,6 +113,11 @@ extension Binder {
     let operands = comparison.children + selected
     let hasNumber = operands.contains {
       types[$0].isNumeric || $0.kind == .literal && tokens[$0.token].kind == .number
+    }
+    if let json = operands.first(where: { types[$0] == .unordered(name: "jsonb") }),
+      operands.contains(where: { literal($0)?.contains(where: "{[\"".contains) == true })
+    {
+      throw error("JSON cannot be compared with text. Compare its members with ->>.", at: json)
     }
     guard hasNumber, !isTicket else { return }
     for operand in operands where [.text, .paddedText, .uuid].contains(types[operand]) {

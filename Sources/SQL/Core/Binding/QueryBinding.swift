@@ -5,6 +5,11 @@ extension Binder {
   func bind(_ query: Query) throws(SQLError) -> Fragment {
     var all: [Hole] = query.commonTables.values.map { ($0.query.range, "\($0.query)") }
     try checkOperators(of: query)
+    for value in query.selects.flatMap(\.results).compactMap(\.expression)
+    where query.hasSetOperation && types[value] == .interval {
+      throw error(
+        "To compare intervals in a set operation, write extract(epoch FROM x).", at: value)
+    }
     if let last = query.limitTokens.last {
       all.append((query.limitTokens.lowerBound...last, limits(of: query)))
     }
@@ -68,7 +73,7 @@ extension Binder {
         let arms = select.query.selects.compactMap { $0.results.dropFirst(index).first?.expression }
         let bound: Fragment =
           value.name != "null" && mixesSpellings(arms)
-          ? canonicalTime("\(value)", like: value)
+          ? canonicalTime("\(value)", of: types.widestTime(of: arms) ?? types[value])
           : lowercasedResults.contains(ObjectIdentifier(value)) ? lowercased(value) : "\(value)"
         let parts: [Fragment.Part] =
           result.nameToken != nil
@@ -123,7 +128,7 @@ extension Binder {
   }
 
   /// Whether equal values can differ in their text, as '1 day' and '24:00:00' do.
-  private func hasManySpellings(_ value: Expression) -> Bool {
+  func hasManySpellings(_ value: Expression) -> Bool {
     types[value] == .interval || ignoresCase(value)
   }
 

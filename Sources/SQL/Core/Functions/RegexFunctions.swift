@@ -62,15 +62,15 @@ enum RegexFunctions {
     }
   }
 
-  /// Replaces `\0` to `\9` with the groups, and `\\` with a backslash.
+  /// Replaces `\0` to `\9` with the groups, `\&` with the match, and `\\` with a backslash.
   private static func expand(
     _ replacement: RawBytes, with match: RegularExpression.Match, of pattern: RegularExpression,
     in text: RawBytes, into result: inout HeapBytes
   ) throws(SQLError) {
     var isEscaped = false
     for byte in replacement {
-      if isEscaped, byte &- 0x30 <= 9 {
-        try result.append(match.text(of: pattern.checked(group: Int64(byte - 0x30)), in: text))
+      if isEscaped, case let group = byte == UInt8(ascii: "&") ? 0 : byte &- 0x30, group <= 9 {
+        try result.append(match.text(of: pattern.checked(group: Int64(group)), in: text))
       } else if isEscaped || byte != UInt8(ascii: "\\") {
         if isEscaped, byte != UInt8(ascii: "\\") { try result.append(RawBytes(literal: "\\")) }
         try result.append(element: byte)

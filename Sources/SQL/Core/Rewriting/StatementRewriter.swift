@@ -214,7 +214,9 @@ package final class StatementRewriter {
     case .column: noteReference(expression)
     case .cast: rewriteCast(expression)
     case .call: rewriteCall(expression)
-    case .prefix where expression.name == "-": expectShort(children[0])
+    case .prefix where expression.name == "-":
+      expectShort(children[0])
+      if connection.isExact, mayBeText(children[0]) { wrap(children[0], as: .number) }
     case .between: compare(children[0], with: Array(children[1...]), isOrdered: true)
     case .membership: rewriteMembership(expression)
     case .subquery: expression.query.map(requireOneRow)

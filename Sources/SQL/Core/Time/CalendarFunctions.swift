@@ -81,8 +81,8 @@ enum CalendarFunctions {
     guard type == "time" else {
       return call.finish(time.localText + (type == "timestamp" ? "" : "Z"))
     }
-    call.finish(
-      String(time.localText.dropFirst(11).dropLast(time.microseconds % 1_000_000 == 0 ? 4 : 0)))
+    let digits = time.localText.dropFirst(11).reversed().drop { $0 == "0" }.drop { $0 == "." }
+    call.finish(String(digits.reversed()))
   }
 
   private static func move(_ call: FunctionCall, isToLocal: Bool) throws(SQLError) {
