@@ -199,7 +199,9 @@ def test_a_stuck_filter_fails_and_its_neighbours_succeed(start, threads):
 
 def test_expensive_filters_leave_a_worker_for_cheap_ones(start, threads):
     server = start("--filter-workers-max", "2", "--filter-timeout", "60s")
-    assert matches(server, "n = 1") == [1]
+    # A filter's last batch decides whether it is cheap, and the first ones include its compilation.
+    for _ in range(5):
+        assert matches(server, "n = 1") == [1]
     expensive = [threads.submit(server.read, "hay", where=f"{STUCK} AND {n} < 4") for n in range(4)]
     until(lambda: metric(server, "millrace_filter_batches_queued") >= 3)
     assert matches(server, "n = 1") == [1]
