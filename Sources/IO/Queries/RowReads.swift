@@ -33,8 +33,8 @@ package struct ViewRows: Sendable {
     }
     if rejectedRecords > 0 {
       warnings.append(
-        "The view \"\(view.name)\" has rejected \(rejectedRecords) of its input records, so its rows "
-          + "do not include them. Its status has the cause.")
+        "The view \"\(view.name)\" has rejected \(rejectedRecords) of its input records, so its "
+          + "rows do not include them. Its status has the cause.")
     }
     return warnings + inputWarnings
   }

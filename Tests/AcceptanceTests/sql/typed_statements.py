@@ -106,7 +106,7 @@ FORMS = {
     "instant": [
         "({instant} + interval {step_literal})", "({instant} - interval {step_literal})",
         "date_trunc({unit_literal}, {instant})", "({local_column} AT TIME ZONE {zone_literal})", "{date}::timestamptz",
-        "coalesce({date_column}, {instant})"],
+        "coalesce({date_column}, {instant})", "{instant_column}::timestamptz(0)"],
     "local": [
         "({local} + interval {step_literal})", "({date} - interval {step_literal})",
         "({instant} AT TIME ZONE {zone_literal})", "date_trunc({unit_literal}, {local})"],
@@ -118,6 +118,9 @@ FORMS = {
         "({char_column} = ANY (ARRAY[{char_literal}, {char_literal}]))", "({json_column}->>'k' LIKE 't%')",
         "({json_column}->>'k' {operator_literal} {member_literal})", "({decimal} / {divisor_literal} = 3)",
         "(-{interval_column} < interval '-1 hour')", "({long_column} = {double_column})",
+        *(f"(({{{kind}_column}}, {{int_column}}) {{operator_literal}} ({{{kind}_literal}}, {{quoted_literal}}))"
+          for kind in ("enum", "char", "interval", "instant", "date")),
+        "coalesce({bool_column}, 'yes')", "(nullif({instant_column}, {date_literal}) IS NULL)",
         "({bool} AND {bool})", "({bool} OR {bool})", "(NOT {bool})", "({bool} IS NOT TRUE)", "({text} IS NULL)",
         "({int} {operator_literal} {decimal})", "({int_column} IN ({quoted_literal}, {quoted_literal}))",
         "({int} IS DISTINCT FROM {int})", "({long_column} {operator_literal} {decimal})",
@@ -142,7 +145,7 @@ FORMS["order"] = [f"{{{kind}_column}} {{direction_literal}}" for kind in PLAIN +
 FORMS["aggregate"] = [
     "count(*)", "count({value})", "count(DISTINCT {key})", "sum({int})", "sum({decimal})", "sum({double})",
     "sum({long})", "sum({decimal_column} + 9000000000000.01)", "sum(DISTINCT {long_column})",
-    "count(DISTINCT {caseless_column})",
+    "count(DISTINCT {caseless_column})", "floor(coalesce(sum({int_column} * 2), 0) / 8 * 8)",
     "sum({decimal}) FILTER (WHERE {bool})", "bool_and({bool})", "bool_or({bool})",
     *(f"{name}({{{kind}}})" for name in ("min", "max") for kind in [*PLAIN, "enum_column", "money_column"])]
 

@@ -52,6 +52,14 @@ extension Binder {
     {
       value = "castable(\(operand), '\(String(describing: type))')"
     }
+    if [.date, .time, .timestamp].contains(type),
+      let time = literal(operand).flatMap({ Array($0.utf8).withUnsafeBytes { TimeText($0) } }),
+      time.milliseconds != time.wallMilliseconds
+    {
+      throw error(
+        "PostgreSQL would ignore the offset of this time. Remove it, or cast to timestamptz first.",
+        at: operand)
+    }
     switch type {
     case .integer where types.isFloating(operand):
       return "CAST(cast_integer(round_even(\(value))) AS INTEGER)"
@@ -59,6 +67,12 @@ extension Binder {
     case .boolean: return "cast_boolean(\(value))"
     case .date: return "date(\(value))"
     case .time, .timestamp, .timestamptz:
+      if let places = tokens[cast.typeTokens].lazy.compactMap({ Int($0.text) }).first, places < 6 {
+        let epoch: Fragment =
+          type == .time
+          ? "interval_part('epoch', cast_time(\(value), 'time'))" : "date_part('epoch', \(value))"
+        value = "to_timestamp(round(\(epoch), \(String(places))))"
+      }
       return "cast_time(\(value), '\(String(describing: type))')"
     case .json: return "json(\(value))"
     case .uuid: return "lower(\(value))"
@@ -110,26 +124,13 @@ extension Binder {
     case "trim" where first.range.lowerBound > call.token + 2 || separator == "from":
       let name = ["leading": "ltrim", "trailing": "rtrim"][tokens[call.token + 2].syntax] ?? "trim"
       return "\(name)(\(separator == "from" ? Array(arguments.reversed()) : arguments))"
-    case "min" where types[first].needsSortKey, "max" where types[first].needsSortKey:
-      guard arguments.count == 1, call.window == nil else {
-        throw error("\(call.name)() supports this type only as a plain aggregate.", at: call)
-      }
-      return try aggregate(
-        "\(call.name)_by(\(first), \(try sortKey(first, as: types[first])))", like: call)
-    case "min" where isDeclaredText(first), "max" where isDeclaredText(first):
-      guard arguments.count == 1 else { return nil }
-      if ignoresCase(first), call.window == nil {
-        return try aggregate("\(call.name)_by(\(first), \(textKey(folded(first))))", like: call)
-      }
-      let keyed = source(
-        call.range, with: try [(first.range, textKey("\(first)"))] + clauses(of: call))
-      return "text_slice(\(keyed), 2)"
+    case "min", "max", "greatest", "least": return try bind(extreme: call)
     case "nullif" where arguments.count == 2 && foldCase(of: arguments):
       return "iif(\(lowercased(first)) = \(lowercased(arguments[1])), NULL, \(first))"
     case "nullif" where arguments.count == 2 && equalityKey(of: arguments) != nil:
       let type = types[types[first].needsSortKey ? first : arguments[1]]
-      return
-        "iif(\(try sortKey(first, as: type)) = \(try sortKey(arguments[1], as: type)), NULL, \(first))"
+      let keys = (try sortKey(first, as: type), try sortKey(arguments[1], as: type))
+      return "iif(\(keys.0) = \(keys.1), NULL, \(first))"
     case "strpos" where arguments.count == 2 && foldCase(of: arguments):
       return "instr(\(arguments.map(lowercased)))"
     case _
@@ -147,14 +148,6 @@ extension Binder {
         (value.range, try asOutput(value))
       }
       return source(call.range, with: converted)
-    case "greatest", "least":
-      guard !arguments.contains(where: { types[$0].needsSortKey || ignoresCase($0) }) else {
-        throw error("\(call.name)() does not support this type. Use CASE.", at: call)
-      }
-      guard arguments.contains(where: isDeclaredText),
-        arguments.allSatisfy({ isDeclaredText($0) || literal($0) != nil })
-      else { return nil }
-      return "text_slice(\(call.name)(\(arguments.map { textKey("\($0)") })), 2)"
     case _ where ["sum", "avg", "count"].contains(call.name) && types[first] == .interval:
       return source(call.range, with: try [(first.range, milliseconds(first))] + clauses(of: call))
     case "first" where spansShards(call.select), "last" where spansShards(call.select):
@@ -166,6 +159,36 @@ extension Binder {
       guard let name = Self.renamedFunctions[call.name] else { return nil }
       let renamed: Hole = (call.token...call.token, "\(name)")
       return source(call.range, with: try [renamed] + holes(arguments) + clauses(of: call))
+    }
+  }
+
+  /// Returns nil if SQLite orders the arguments as PostgreSQL does.
+  private func bind(extreme call: Expression) throws(SQLError) -> Fragment? {
+    let (arguments, first) = (call.children, call.children[0])
+    switch call.name {
+    case "min" where types[first].needsSortKey, "max" where types[first].needsSortKey:
+      guard arguments.count == 1, call.window == nil else {
+        throw error("\(call.name)() supports this type only as a plain aggregate.", at: call)
+      }
+      return try aggregate(
+        "\(call.name)_by(\(first), \(try sortKey(first, as: types[first])))", like: call)
+    case "min" where isDeclaredText(first), "max" where isDeclaredText(first):
+      guard arguments.count == 1 else { return nil }
+      if ignoresCase(first), call.window == nil {
+        return try aggregate("\(call.name)_by(\(first), \(textKey(folded(first))))", like: call)
+      }
+      let keyed = source(
+        call.range, with: try [(first.range, textKey("\(first)"))] + clauses(of: call))
+      return "text_slice(\(keyed), 2)"
+    case "greatest", "least":
+      guard !arguments.contains(where: { types[$0].needsSortKey || ignoresCase($0) }) else {
+        throw error("\(call.name)() does not support this type. Use CASE.", at: call)
+      }
+      guard arguments.contains(where: isDeclaredText),
+        arguments.allSatisfy({ isDeclaredText($0) || literal($0) != nil })
+      else { return nil }
+      return "text_slice(\(call.name)(\(arguments.map { textKey("\($0)") })), 2)"
+    default: return nil
     }
   }
 
@@ -266,8 +289,13 @@ extension Binder {
       throw error(
         "\(call.name)(DISTINCT ...) does not support this type. Cast it to text.", at: call)
     }
-    let ownKey = isDeclaredText(arguments[0]) ? textKey("\(arguments[0])") : "\(arguments[0])"
-    var keys: [Fragment] = isDistinct && order.isEmpty ? [ownKey] : []
+    var keys: [Fragment] = []
+    if isDistinct, order.isEmpty {
+      let type = types[arguments[0]]
+      keys = [
+        type == .unordered(name: "jsonb") ? "\(arguments[0])" : try sortKey(arguments[0], as: type)
+      ]
+    }
     var flags = (isDistinct ? "u" : "-") + (keys.isEmpty ? "" : "a")
     for term in order {
       keys.append(try sortKey(term.expression, as: types[term.expression]))

@@ -132,6 +132,17 @@ final class ExpressionTypes {
     }
   }
 
+  /// Whether the value is an integer whose sum is a `numeric` in PostgreSQL.
+  private func isBigint(_ value: Expression, depth: Int = 0) -> Bool {
+    guard self[value] == .integer, depth < 20 else { return false }
+    let origin = names.origin(of: value)
+    if let column = column(at: origin) { return column.type == "bigint" }
+    guard let inner = origin.expression else { return false }
+    if inner.kind == .cast { return ["bigint", "int8"].contains(inner.name) }
+    return ["count", "sum"].contains(inner.name)
+      || inner.children.contains { isBigint($0, depth: depth + 1) }
+  }
+
   /// The type that a cast names.
   func target(of cast: Expression) -> SQLType? {
     SQLType(words: names.tokens[cast.typeTokens].map(\.text.asciiLowercased))
@@ -209,6 +220,7 @@ final class ExpressionTypes {
         ? .timestamp : .timestamptz
     case "sum", "avg":
       let type = common(call.children)
+      if call.name == "sum", call.children.contains(where: { isBigint($0) }) { return .number }
       return type.isInterval ? .duration : call.name == "sum" && type.isNumeric ? type : .unknown
     case "bool_and", "bool_or", "every": return .boolean
     case "abs", "ceil", "ceiling", "floor", "round", "trunc":

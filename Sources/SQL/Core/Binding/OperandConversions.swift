@@ -21,6 +21,7 @@ extension Binder {
   /// Fills `conversions` for the operands of `parent`, before they are bound.
   func convertOperands(of parent: Expression) {
     let operands = parent.children
+    convertLiterals(among: parent.name == "nullif" ? operands : ValueKinds.alternatives(of: parent))
     switch (parent.kind, parent.name) {
     case (.call, _) where Self.textConsumers.contains(parent.name):
       convert(operands.filter { types[$0] == .paddedText }, with: .call("rtrim"))
@@ -32,6 +33,7 @@ extension Binder {
     case (.prefix, "-"): compareByKey(operands)
     case (.conditional, _) where tokens[parent.token + 1].syntax != "when":
       let compared = operands.filter { operand in !parent.branches.contains { $0 === operand } }
+      convertLiterals(among: compared)
       compareByKey(compared)
       compareAsText(compared)
     case (.infix, _) where operands[1].kind == .quantifier:
@@ -60,6 +62,25 @@ extension Binder {
 
   private func convert(_ values: [Expression], with conversion: Conversion) {
     for value in values { conversions[ObjectIdentifier(value)] = conversion }
+  }
+
+  /// A quoted time or truth value takes the type of the values beside it.
+  private func convertLiterals(among values: [Expression]) {
+    guard !isTicket, values.contains(where: { literal($0) != nil }),
+      let type = values.map({ types[$0] }).first(where: { $0 != .unknown })
+    else { return }
+    let times = values.filter { literal($0).map(ValueKind.init(text:)) == .timeText }
+    switch type {
+    case .date: convert(times, with: .call("date"))
+    case .timestamp, .timestamptz:
+      convert(times, with: .around(prefix: "cast_time(", suffix: ", '\(type)')"))
+    case .boolean:
+      convert(
+        values.filter {
+          literal($0).flatMap { CastFunctions.truthValues[$0.asciiLowercased] } != nil
+        }, with: .call("cast_boolean"))
+    default: break
+    }
   }
 
   private func compareByKey(_ operands: [Expression], and query: Query? = nil) {

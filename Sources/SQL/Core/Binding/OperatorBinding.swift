@@ -71,26 +71,42 @@ extension Binder {
   /// Gives every operand the first type that one of them is known to have.
   func bind(comparison: Expression) throws(SQLError) -> Fragment? {
     let operands = comparison.children
-    let known = operands.map { types[$0] }.filter { $0 != .unknown }
-    let deciding = known.first { $0.needsSortKey || [.timestamp, .timestamptz].contains($0) }
     try checkTypes(of: comparison)
-    if deciding == nil, let bound = bind(textComparison: comparison) { return bound }
-    guard comparison.query == nil, let type = deciding ?? known.first else {
-      guard comparison.query == nil else { return nil }
-      return source(
-        comparison.range,
-        with: operands.map { ($0.range, literalBesideField($0) ?? "\($0)") })
+    if decidingType(of: operands) == nil, let bound = bind(textComparison: comparison) {
+      return bound
     }
-    var needsKeys = type.needsSortKey
-    switch type {
-    case .enumeration, .unordered:
-      needsKeys = comparison.isInequality || comparison.kind == .between
-    default: break
+    guard comparison.query == nil else { return nil }
+    let rows = operands.map(\.withoutParentheses)
+    let areRows = rows.allSatisfy { $0.kind == .row && $0.children.count == rows[0].children.count }
+    let groups =
+      areRows
+      ? rows[0].children.indices.map { index in rows.map { $0.children[index] } } : [operands]
+    let isOrdered = comparison.isInequality || comparison.kind == .between
+    let converted = try groups.map { group throws(SQLError) in
+      try convert(group, isOrdered: isOrdered)
     }
-    let converted = try operands.map { operand throws(SQLError) -> Hole in
+    return source(comparison.range, with: Array(converted.joined()))
+  }
+
+  private func decidingType(of operands: [Expression]) -> SQLType? {
+    operands.map { types[$0] }.first { $0.needsSortKey || [.timestamp, .timestamptz].contains($0) }
+  }
+
+  private func convert(_ operands: [Expression], isOrdered: Bool) throws(SQLError) -> [Hole] {
+    guard
+      let type = decidingType(of: operands)
+        ?? operands.map({ types[$0] }).first(where: { $0 != .unknown })
+    else {
+      return operands.map { ($0.range, literalBesideField($0) ?? "\($0)") }
+    }
+    let needsKeys =
+      switch type {
+      case .enumeration, .unordered: isOrdered
+      default: type.needsSortKey
+      }
+    return try operands.map { operand throws(SQLError) in
       (operand.range, needsKeys ? try sortKey(operand, as: type) : try constant(operand, as: type))
     }
-    return source(comparison.range, with: converted)
   }
 
   /// Returns a literal in the form that an undeclared field with the same digits has, or nil for another expression.
@@ -246,18 +262,11 @@ extension Binder {
 
   private func bind(product: Expression) throws(SQLError) -> Fragment {
     let (left, right) = (product.children[0], product.children[1])
-    // JSON can spell a whole numeric like an integer, and the sum of a bigint column is a numeric too.
-    let hasFraction = types[product] == .number || isSumOfBigints(left)
+    // JSON can spell a whole numeric like an integer.
     let dividend: Hole =
-      product.name == "/" && hasFraction && !types.isFloating(product)
+      product.name == "/" && types[product] == .number && !types.isFloating(product)
       ? (left.range, "CAST(\(left) AS NUMERIC)") : operand(left, beside: right)
     return source(product.range, with: [dividend, operand(right, beside: left)])
-  }
-
-  private func isSumOfBigints(_ value: Expression) -> Bool {
-    guard let call = names.origin(of: value).expression, call.kind == .call, call.name == "sum"
-    else { return false }
-    return call.children.first.flatMap(types.column(of:))?.type == "bigint"
   }
 
   /// An interval that keeps its months and days apart, and the number by which it is multiplied.

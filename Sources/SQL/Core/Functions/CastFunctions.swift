@@ -37,7 +37,7 @@ enum CastFunctions {
     },
   ]
 
-  private static let truthValues = Dictionary(
+  static let truthValues = Dictionary(
     uniqueKeysWithValues: zip(["t true y yes on 1", "f false n no off 0"], [true, false]).flatMap {
       words, value in Set(words: words).map { ($0, value) }
     })
