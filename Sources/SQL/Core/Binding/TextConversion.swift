@@ -18,17 +18,15 @@ extension Binder {
       }
       return "coalesce(\(texts))"
     }
-    // Times and durations from undeclared fields keep the form that their functions document.
-    var isDeclared: Bool {
-      inner.name != "iso"
-        && value.contains {
-          $0.kind == .cast || $0.kind == .column && types[$0] != .unknown && types[$0] != .instant
-        }
+    // Values that are computed from undeclared fields keep the form that their functions document.
+    let hasColumn = value.contains {
+      $0.kind == .column && ![.unknown, .instant].contains(types[$0])
     }
+    let isDeclared = inner.name != "iso" && (hasColumn || value.contains { $0.kind == .cast })
     switch types[value] {
     case .boolean: return "CASE \(value) WHEN 1 THEN 'true' WHEN 0 THEN 'false' END"
     case .paddedText: return "rtrim(\(value))"
-    case .number: return "decimal_text(\(value), 0)"
+    case .number where hasColumn: return "decimal_text(\(value), 0)"
     case .timestamp where isDeclared, .timestamptz where isDeclared:
       let local: Fragment =
         "replace(rtrim(rtrim(cast_time(\(value), 'timestamp'), '0'), '.'), 'T', ' ')"
