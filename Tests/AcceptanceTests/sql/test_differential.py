@@ -124,8 +124,10 @@ class Generator:
             return self.field(tables) if self.rng.random() < 0.8 else self.literal()
         x, y = self.value(tables, depth - 1), self.value(tables, depth - 1)
         x, y = beside(x, y), beside(y, x)
+        # A quotient such as 0.2 is a decimal only for the server, so it is never an operand.
+        operator = self.rng.choice("+-/" if depth == 2 else "+-")
         return self.rng.choice([
-            f"({number(x)} {self.rng.choice('+-/')} nullif({number(y)}, 0))",
+            f"({number(x)} {operator} nullif({number(y)}, 0))",
             f"coalesce({x}, {y})", f"nullif({x}, {y})", f"typeof({x})",
             f"({x} || {y})", f"trim({x})", f"abs({x})", f"round(length({x}))", f"max({x}, {y})",
             self.rng.choice([integer(x), f"CAST({number(x)} AS REAL)", f"CAST({x} AS TEXT)"]),
@@ -205,7 +207,9 @@ def test_statements_agree_with_sqlite(server, name, rng, reference):
     load(server, reference, rng, f"{name}.s", "s")
     load(server, reference, rng, f"{name}.S", "t")
     generator, nonempty = Generator(rng), 0
-    for _ in range(400):
+    for count in range(800):
+        if count >= 400 and nonempty > 150:
+            break
         # Whether an overflow is reached depends on the plan, so only filters test errors.
         template = generator.statement().replace("abs(", "sign(")
         sql = for_server(template, s=f"{name}.s", t=f"{name}.S")
