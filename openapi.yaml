@@ -5671,7 +5671,7 @@ components:
         - A retry is not appended again. It returns the original offsets and `"duplicate":true`.
         - Reusing the key with a different body, content type, record key, record header, `key_pointer` or shard returns
           422 `idempotency_mismatch`.
-        - A retry while the first request is still in progress returns 409 `idempotency_in_progress`.
+        - Any request with the key while the first is still in progress returns 409 `idempotency_in_progress`.
         - If the shard has reached its limit on keys, the server returns 429 `idempotency_full`.
         - If a request is rejected with `applied: no`, its key can be used again.
 
