@@ -468,7 +468,7 @@ package final class QueryRunner {
       // The first step switches to the rows of a new statement.
       guard isCurrent || query.statementNumber == 0 || state.isStale else { return }
       reads.rejectedRecords =
-        run?.plan?.hasSourceTable == false
+        query.kind == .view && run?.plan?.hasSourceTable == false
         ? progress.counts.rejected - query.spec.dismissedRejections : 0
       if progress.isPublishing, stop == nil { return reads.servePinned(from: session, in: state) }
       let planner = run?.planner
